@@ -12,15 +12,15 @@ use serde_json::Deserializer;
 
 /// The most operations in one branch of a transaction. Three nested lists of this length are within etcd's limit of 128
 /// operations.
-const LIST_MAX: usize = 40;
+const BRANCH_OPERATIONS_MAX: usize = 40;
 
 /// Builds the messages of a call as JSON. To repeat a KV request, this wraps its copies in a transaction. The first
 /// result says whether that has happened, because the caller must then use the method `KV/Txn`.
-fn body(method: &MethodDescriptor, fields: &str, parameters: &StateParameters, shape: Shape) -> (bool, String) {
+fn json_body(method: &MethodDescriptor, fields: &str, parameters: &StateParameters, shape: Shape) -> (bool, String) {
     let template = format!("{{{}}}", fields.replace("<RANGE>", r#""key":"<PREFIX>","range_end":"<END>""#));
-    let fill = |template: &str, number| parameters.fill(template, number, |text| BASE64_STANDARD.encode(text));
+    let fill = |template: &str, number| parameters.fill_template(template, number, |text| BASE64_STANDARD.encode(text));
     let once = fill(&template, 0);
-    let repeated = (0..parameters.repeats(once.len())).map(|number| fill(&template, number));
+    let repeated = (0..parameters.repeat_count(once.len())).map(|number| fill(&template, number));
     let (field, is_read) = match (shape, method.name()) {
         (Shape::Once | Shape::Long, _) => return (false, once),
         (_, "Range") => ("range", true),
@@ -31,8 +31,11 @@ fn body(method: &MethodDescriptor, fields: &str, parameters: &StateParameters, s
     };
     let mut list: Vec<String> = repeated.map(|message| format!(r#"{{"request_{field}":{message}}}"#)).collect();
     let transaction = |list: &[String]| format!(r#"{{"success":[{}]}}"#, list.join(","));
-    while list.len() > LIST_MAX {
-        list = list.chunks(LIST_MAX).map(|part| format!(r#"{{"request_txn":{}}}"#, transaction(part))).collect();
+    while list.len() > BRANCH_OPERATIONS_MAX {
+        list = list
+            .chunks(BRANCH_OPERATIONS_MAX)
+            .map(|part| format!(r#"{{"request_txn":{}}}"#, transaction(part)))
+            .collect();
     }
     if is_read && shape == Shape::Logged {
         list.push(fill(r#"{"request_put":{"key":"<NEW>"}}"#, 0));
@@ -41,7 +44,7 @@ fn body(method: &MethodDescriptor, fields: &str, parameters: &StateParameters, s
 }
 
 /// Converts a sequence of JSON messages to protobuf.
-fn protobuf(method: &MethodDescriptor, body: &str) -> Vec<Vec<u8>> {
+fn json_to_protobuf(method: &MethodDescriptor, body: &str) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
     let mut reader = Deserializer::from_str(body);
     while reader.end().is_err() {
@@ -82,14 +85,14 @@ impl Method {
         let Some(definition) = &self.definition else {
             return EncodedRequest::Grpc { path: self.path, messages: vec![vec![]] };
         };
-        let (is_transaction, body) = body(definition, fields, parameters, shape);
+        let (is_transaction, body) = json_body(definition, fields, parameters, shape);
         let method = if is_transaction { &Self::find(definition.parent_pool(), "KV/Txn") } else { self };
         match method.json_path().filter(|_| interface == Interface::Json) {
             Some(path) => {
                 EncodedRequest::Http { line: format!("POST {path}"), body: body.into(), is_monitoring: false }
             }
             None => {
-                let messages = protobuf(method.definition.as_ref().expect("both methods are defined"), &body);
+                let messages = json_to_protobuf(method.definition.as_ref().expect("both methods are defined"), &body);
                 EncodedRequest::Grpc { path: method.path, messages }
             }
         }

@@ -5,7 +5,7 @@ use bytes::{Buf, Bytes};
 use iosdb_core::{
     Nanos,
     message::{ClientRequest, ClientResponse},
-    wire::{Encoder, FrameReader, SmallPayloads},
+    wire::{Encoder, FrameReader, PayloadArena},
 };
 use iosdb_gateway::client::{Client, ClientCall};
 use iosdb_net::clock::Clock;
@@ -20,7 +20,7 @@ use std::{
 
 const TIMEOUT: Nanos = Nanos::secs(10);
 /// A response with a longer payload is counted as a success, without being stored or checked for a rejection.
-const SHORT_BYTES: usize = 512;
+const STORED_PAYLOAD_BYTES_MAX: usize = 512;
 
 pub fn pause(length: Nanos) {
     #[expect(clippy::disallowed_methods, reason = "the sockets and the member are polled")]
@@ -28,7 +28,7 @@ pub fn pause(length: Nanos) {
 }
 
 pub(crate) enum Protocol {
-    Native(Box<(FrameReader<ClientResponse>, SmallPayloads)>),
+    Native(Box<(FrameReader<ClientResponse>, PayloadArena)>),
     /// The client, and each open call with a flag that is set once the call has received a response.
     Grpc(Box<Client>, Vec<(ClientCall, bool)>),
     Http,
@@ -50,10 +50,10 @@ pub struct Exchange {
     pub successes: usize,
     /// The text of the latest rejection.
     pub rejection: Option<String>,
-    /// The native responses whose payload has at most `SHORT_BYTES` bytes.
+    /// The native responses whose payload has at most `STORED_PAYLOAD_BYTES_MAX` bytes.
     pub responses: Vec<ClientResponse>,
     /// The latest message of a gRPC call.
-    pub(crate) message: Bytes,
+    pub(crate) last_grpc_message: Bytes,
 }
 
 impl Exchange {
@@ -146,7 +146,7 @@ impl Exchange {
         match &mut link.protocol {
             Protocol::Native(reader) => {
                 while let Some(response) = reader.0.read(&mut bytes, &mut reader.1).map_err(io::Error::other)? {
-                    if response.payload_len() > SHORT_BYTES {
+                    if response.payload_len() > STORED_PAYLOAD_BYTES_MAX {
                         count_response(None);
                     } else if !response.is_announcement() {
                         count_response(rejection_in(&response));
@@ -163,13 +163,13 @@ impl Exchange {
                             count_response(result.as_ref().err().map(ToString::to_string));
                         }
                         let Ok(Some(message)) = result else { return false };
-                        self.message = message;
+                        self.last_grpc_message = message;
                     }
                     true
                 });
             }
             Protocol::Http if is_first => {
-                let text = String::from_utf8_lossy(&bytes[..length.min(SHORT_BYTES)]);
+                let text = String::from_utf8_lossy(&bytes[..length.min(STORED_PAYLOAD_BYTES_MAX)]);
                 count_response(
                     (!text.starts_with("HTTP/1.1 200")).then(|| text.lines().last().unwrap_or_default().to_owned()),
                 );

@@ -5,7 +5,7 @@ use crate::{
     request::{Effect, EncodedRequest, Interface, Request},
 };
 
-const HEALTH: &str = "/grpc.health.v1.Health/Check";
+const HEALTH_CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
 
 /// `POST http://…/`, from the static table of HPACK.
 const POST: &[u8] = b"\x83\x86\x84";
@@ -14,23 +14,23 @@ const NEWEST_HEADER: u8 = 0xbe;
 const CHUNKED_HEAD: &str = "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
 
 /// Builds all bytes of one connection. The argument is the size parameter of the search, with which the flood grows.
-type Build = fn(usize) -> Vec<u8>;
+type BuildFlood = fn(usize) -> Vec<u8>;
 
-const ROWS: &[(&str, Build)] = &[
+const FLOODS: &[(&str, BuildFlood)] = &[
     // CVE-2023-44487.
-    ("rapid reset", |size| streams_with(size, RST_STREAM, &[0, 0, 0, 8])),
+    ("rapid reset", |size| calls_with_extra_frame(size, RST_STREAM, &[0, 0, 0, 8])),
     // CVE-2025-8671: an invalid frame makes the server reset the stream.
-    ("provoked resets", |size| streams_with(size, WINDOW_UPDATE, &[0; 4])),
+    ("provoked resets", |size| calls_with_extra_frame(size, WINDOW_UPDATE, &[0; 4])),
     ("rejected calls", |size| {
         let mut frames = Frames::new("");
-        frames.calls(4 * size, "/unknown", "identity", b"");
+        frames.open_calls(4 * size, "/unknown", "identity", b"");
         for window in 0..16 {
             frames.push(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, window]);
         }
         frames.bytes
     }),
-    ("long header names", |size| repeated_header(size, &[long_string(b'a'), vec![0]].concat(), 4)),
-    ("oversized headers", |size| repeated_header(4 * size, &[vec![1, b'a'], long_string(b'b')].concat(), 5)),
+    ("long header names", |size| repeated_header(size, &[long_hpack_string(b'a'), vec![0]].concat(), 4)),
+    ("oversized headers", |size| repeated_header(4 * size, &[vec![1, b'a'], long_hpack_string(b'b')].concat(), 5)),
     ("endless headers", |_| {
         let mut frames = Frames::new("");
         frames.push(HEADERS, 0, 1, &[POST, b"\x00\x01a\x7f\xff\xff\x0f"].concat());
@@ -59,17 +59,17 @@ const ROWS: &[(&str, Build)] = &[
 ];
 
 /// Opens `count` calls, and follows each with one more frame of type `kind`.
-fn streams_with(count: usize, kind: u8, payload: &[u8]) -> Vec<u8> {
+fn calls_with_extra_frame(count: usize, kind: u8, payload: &[u8]) -> Vec<u8> {
     let mut frames = Frames::new("");
     for stream in (1..).step_by(2).take(count) {
-        frames.calls(1, HEALTH, "identity", b"");
+        frames.open_calls(1, HEALTH_CHECK_PATH, "identity", b"");
         frames.push(kind, 0, stream, payload);
     }
     frames.bytes
 }
 
 /// An HPACK string literal that almost fills the dynamic table, which holds 4,096 bytes.
-fn long_string(letter: u8) -> Vec<u8> {
+fn long_hpack_string(letter: u8) -> Vec<u8> {
     [vec![0x7f, 0xff, 0x1d], vec![letter; 3966]].concat()
 }
 
@@ -99,7 +99,7 @@ fn behind_logins(input: &str) -> Vec<u8> {
 }
 
 pub fn requests() -> impl Iterator<Item = Request> {
-    ROWS.iter().map(|&(name, build)| Request {
+    FLOODS.iter().map(|&(name, build)| Request {
         interface: Interface::Frames,
         name: name.to_owned(),
         effect: Effect::Waits,

@@ -2,8 +2,8 @@
 
 use crate::request::{Effect, EncodedRequest, Interface, Request};
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
-const HEALTH: &str = "/grpc.health.v1.Health/Check";
+const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
+const HEALTH_CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
 
 // The frame types of HTTP/2 (RFC 9113).
 pub const DATA: u8 = 0;
@@ -20,16 +20,16 @@ const ACK: u8 = 1;
 pub const END_HEADERS: u8 = 4;
 
 /// Adds the frames of one attack. The second argument is the size parameter of the search.
-type Build = fn(&mut Frames<'_>, usize);
+type BuildAttack = fn(&mut Frames<'_>, usize);
 
-const ROWS: &[(&str, Build)] = &[
+const ATTACKS: &[(&str, BuildAttack)] = &[
     ("streams and settings", |frames, size| {
-        frames.calls(size / 4, WATCH, "identity", b"");
+        frames.open_calls(size / 4, WATCH_PATH, "identity", b"");
         (0..size / 16).for_each(|number| frames.push(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, number as u8]));
     }),
     ("streams and gzip", |frames, size| {
-        frames.calls(size / 4, WATCH, "gzip", b"");
-        frames.calls(1, WATCH, "gzip", &empty_gzip(0).repeat(size / 16));
+        frames.open_calls(size / 4, WATCH_PATH, "gzip", b"");
+        frames.open_calls(1, WATCH_PATH, "gzip", &empty_gzip(0).repeat(size / 16));
     }),
     // Reads all keys with different limits. The flow control window of 1 MiB leaves the end of each response unsent.
     ("unread tails", |frames, size| {
@@ -37,16 +37,16 @@ const ROWS: &[(&str, Build)] = &[
         frames.push(WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]);
         for number in 0..size / 32 {
             let range = [&b"\x0a\x06eve/s/\x12\x06eve/s0\x18"[..], &[0x80 | (number % 8) as u8, 2]].concat();
-            frames.calls(1, "/etcdserverpb.KV/Range", "identity", &message(0, &range));
+            frames.open_calls(1, "/etcdserverpb.KV/Range", "identity", &message(0, &range));
         }
     }),
-    ("empty blocks", |frames, size| frames.calls(size / 64, HEALTH, "gzip", &empty_gzip(1600))),
-    ("long header", |frames, size| frames.calls(size / 4, HEALTH, &"%".repeat(3000), b"")),
-    ("empty messages", |frames, size| frames.calls(size / 32, WATCH, "identity", &[0; 21_000])),
+    ("empty blocks", |frames, size| frames.open_calls(size / 64, HEALTH_CHECK_PATH, "gzip", &empty_gzip(1600))),
+    ("long header", |frames, size| frames.open_calls(size / 4, HEALTH_CHECK_PATH, &"%".repeat(3000), b"")),
+    ("empty messages", |frames, size| frames.open_calls(size / 32, WATCH_PATH, "identity", &[0; 21_000])),
     // An unknown field of 512 KiB, and the first byte of the next message.
     ("trailing byte", |frames, size| {
         let data = [message(0, &[vec![0x7a, 0x80, 0x80, 0x20], vec![0; 1 << 19]].concat()), vec![0]].concat();
-        frames.calls(size / 64, WATCH, "identity", &data);
+        frames.open_calls(size / 64, WATCH_PATH, "identity", &data);
     }),
 ];
 
@@ -85,7 +85,7 @@ impl<'a> Frames<'a> {
 
     /// Opens `count` calls, and leaves them open. The first call adds its headers to HPACK's dynamic table, and the
     /// others refer to them by index.
-    pub fn calls(&mut self, count: usize, path: &str, encoding: &str, data: &[u8]) {
+    pub fn open_calls(&mut self, count: usize, path: &str, encoding: &str, data: &[u8]) {
         let string = |text: &str| match text.len().checked_sub(127) {
             None => [&[text.len() as u8], text.as_bytes()].concat(),
             Some(rest) => [&[127, rest as u8 | 0x80, (rest >> 7) as u8], text.as_bytes()].concat(),
@@ -107,12 +107,12 @@ impl<'a> Frames<'a> {
 /// All bytes of the connection for a [`EncodedRequest::Frames`].
 pub fn encode(row: usize, size: usize, token: &str) -> Vec<u8> {
     let mut frames = Frames::new(token);
-    ROWS[row].1(&mut frames, size);
+    ATTACKS[row].1(&mut frames, size);
     frames.bytes
 }
 
 pub fn requests() -> impl Iterator<Item = Request> {
-    ROWS.iter().enumerate().map(|(row, (name, _))| Request {
+    ATTACKS.iter().enumerate().map(|(row, (name, _))| Request {
         interface: Interface::Frames,
         name: (*name).to_owned(),
         effect: Effect::Waits,

@@ -22,9 +22,9 @@ use iosdb_store::{
 use std::fmt::Debug;
 
 /// Requests, each with a label that distinguishes it from other requests of the same enum variant.
-type Rows<T> = Vec<(&'static str, T)>;
+type LabeledRequests<T> = Vec<(&'static str, T)>;
 
-fn reads(parameters: &StateParameters) -> Rows<Operation<'_>> {
+fn read_operations(parameters: &StateParameters) -> LabeledRequests<Operation<'_>> {
     let all = Range::new(RANGE);
     let sorted = |sort_by| Operation::Range(Range { order: Order { by: sort_by, descending: true }, limit: 1, ..all });
     let sizes = |measure| Operation::Sizes(SizeQuery { prefix: PREFIX.as_bytes(), measure, cursor: b"", limit: !0 });
@@ -98,7 +98,10 @@ fn auth_requests(name: &str) -> Vec<AuthRequest<'_>> {
 }
 
 /// Passes all operations to `consume`. They cannot be returned, because they borrow from local buffers.
-fn operations<T>(parameters: &StateParameters, consume: impl FnOnce(Rows<Operation<'_>>) -> T) -> T {
+fn with_all_operations<T>(
+    parameters: &StateParameters,
+    consume: impl FnOnce(LabeledRequests<Operation<'_>>) -> T,
+) -> T {
     let key = key(0);
     let new = format!("eve/{}", parameters.filler);
     let key = key.as_bytes();
@@ -112,7 +115,7 @@ fn operations<T>(parameters: &StateParameters, consume: impl FnOnce(Rows<Operati
     let keep = |previous| Operation::Put(Put { key, value: None, lease: PutLease::Keep, previous });
     let quota = |limit| Operation::Auth(AuthRequest::SetQuota { prefix: b"eve/", limit });
     let time = UnixTime(u64::MAX);
-    let mut rows = reads(parameters);
+    let mut rows = read_operations(parameters);
     rows.extend([
         ("one", Operation::get(key)),
         ("version", when(&conditions[0])),
@@ -143,7 +146,7 @@ fn operations<T>(parameters: &StateParameters, consume: impl FnOnce(Rows<Operati
     consume(rows)
 }
 
-fn messages(parameters: &StateParameters) -> Rows<Body> {
+fn messages(parameters: &StateParameters) -> LabeledRequests<Body> {
     let session = SessionId { index: Index(1), position: 1 };
     // The name must fit into the header of a frame.
     let user = parameters.filler.chars().take(16_000).collect();
@@ -170,7 +173,7 @@ fn messages(parameters: &StateParameters) -> Rows<Body> {
         ("", Body::WatchCredit { credit: u32::MAX }),
         ("", Body::Unwatch),
         ("", Body::Login(Box::new(Credentials { user, password: "guess".to_owned() }))),
-        ("", Admin::Status.at(NodeId(0))),
+        ("", Admin::Status.relay_to(NodeId(0))),
         ("", Admin::Status.into()),
         ("", Admin::Report.into()),
         ("", Admin::Membership.into()),
@@ -187,7 +190,7 @@ fn messages(parameters: &StateParameters) -> Rows<Body> {
 
 /// Makes message `number` of a pipeline differ from the others, because the member's tables and indexes would be cheap
 /// if all their keys were equal.
-fn vary(mut body: Body, parameters: &StateParameters, number: usize) -> Body {
+fn make_distinct(mut body: Body, parameters: &StateParameters, number: usize) -> Body {
     match &mut body {
         // The second half of the pipeline retries the writes of the first half.
         Body::Write { session, .. } => {
@@ -212,7 +215,7 @@ fn encode(operation: Operation<'_>, parameters: &StateParameters, shape: Shape) 
     if matches!(shape, Shape::Repeated | Shape::Logged) && check(&payload.repeat(2)).is_ok() {
         let allowances =
             if is_write { encode_list(&[Operation::AllowRewrites, Operation::AllowLarge]) } else { Vec::new() };
-        payload = [allowances, payload.repeat(parameters.repeats(payload.len()))].concat();
+        payload = [allowances, payload.repeat(parameters.repeat_count(payload.len()))].concat();
     }
     match is_write {
         true => EncodedRequest::Write(payload.into()),
@@ -221,7 +224,7 @@ fn encode(operation: Operation<'_>, parameters: &StateParameters, shape: Shape) 
 }
 
 /// The names of the nested variants, followed by `label`, as in `Auth SetQuota new`.
-fn name(request: &impl Debug, label: &str) -> String {
+fn request_name(request: &impl Debug, label: &str) -> String {
     let text = format!("{request:?}");
     let variants = text.split([' ', ')']).next().unwrap_or_default().split('(');
     let depth = if ["Auth", "Admin", "Backup"].iter().any(|group| text.starts_with(group)) { 3 } else { 1 };
@@ -231,7 +234,7 @@ fn name(request: &impl Debug, label: &str) -> String {
 pub fn requests() -> Vec<Request> {
     let of_operation = |(row, (label, operation)): (usize, (&str, Operation<'_>))| Request {
         interface: Interface::Native,
-        name: name(&operation, label),
+        name: request_name(&operation, label),
         effect: match operation {
             Operation::Delete { .. } | Operation::Increment { .. } => Effect::Destroys,
             Operation::Revoke { .. } | Operation::Compact { .. } => Effect::Destroys,
@@ -239,23 +242,23 @@ pub fn requests() -> Vec<Request> {
             _ => Effect::Responds,
         },
         encode: Box::new(move |parameters, shape| {
-            operations(parameters, |rows| encode(rows[row].1, parameters, shape))
+            with_all_operations(parameters, |rows| encode(rows[row].1, parameters, shape))
         }),
     };
     let of_message = |(row, (label, body)): (usize, (&str, Body))| Request {
         interface: Interface::Native,
-        name: name(&body, label),
+        name: request_name(&body, label),
         effect: if matches!(body, Body::Login(_)) { Effect::Waits } else { Effect::Responds },
         encode: Box::new(move |parameters, shape| match (messages(parameters).swap_remove(row).1, shape) {
             (body, Shape::Repeated) => EncodedRequest::Pipeline(
-                (0..parameters.size).map(|number| vary(body.clone(), parameters, number)).collect(),
+                (0..parameters.size).map(|number| make_distinct(body.clone(), parameters, number)).collect(),
             ),
             (body, _) => EncodedRequest::Message(body),
         }),
     };
     let parameters = StateParameters::new(1);
     let mut all: Vec<Request> =
-        operations(&parameters, |rows| rows.into_iter().enumerate().map(of_operation).collect());
+        with_all_operations(&parameters, |rows| rows.into_iter().enumerate().map(of_operation).collect());
     all.extend(messages(&parameters).into_iter().enumerate().map(of_message));
     all
 }

@@ -43,13 +43,13 @@ impl StateParameters {
     }
 
     /// How often one request repeats a part of `bytes` bytes.
-    pub(crate) fn repeats(&self, bytes: usize) -> usize {
+    pub(crate) fn repeat_count(&self, bytes: usize) -> usize {
         (self.size / 16).min(BYTES_MAX / bytes.max(1)).max(1)
     }
 
     /// Replaces the placeholders in repetition `number` of a template. `<KEY>` is a key of the state, and `<NEW>` is a
     /// key that need not exist. `encode_bytes` encodes the placeholders that stand for bytes.
-    pub(crate) fn fill(&self, template: &str, number: usize, encode_bytes: fn(&str) -> String) -> String {
+    pub(crate) fn fill_template(&self, template: &str, number: usize, encode_bytes: fn(&str) -> String) -> String {
         let value = |name: &str| match name {
             "KEY" => encode_bytes(&key(number)),
             "NEW" => encode_bytes(&format!("eve/{}{number}", self.filler)),

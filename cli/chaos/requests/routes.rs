@@ -6,7 +6,7 @@ use crate::{
 };
 
 /// These routes are also served at the address of the setting `metrics`.
-const PROBES: [&str; 5] =
+const PROBE_ROUTES: [&str; 5] =
     ["GET /metrics", "GET /livez", "GET /readyz?verbose&exclude=<WORD>", "GET /health?exclude=<WORD>", "GET /version"];
 
 /// Each row has a method, a path and optionally a body, separated by spaces.
@@ -38,15 +38,15 @@ const ROUTES: &[&str] = &[
     "POST /request lease ls",
 ];
 
-const DESTRUCTIVE: [&str; 3] =
+const DESTRUCTIVE_ROUTES: [&str; 3] =
     ["POST /request delete --prefix <PREFIX>", "POST /request lease revoke <LEASE>", "POST /request compact <LAST>"];
 
 fn encode(interface: Interface, row: &str, parameters: &StateParameters, shape: Shape) -> EncodedRequest {
     let (line, body) = row.match_indices(' ').nth(1).map_or((row, ""), |(at, _)| (&row[..at], &row[at + 1..]));
-    let fill = |template, number| parameters.fill(template, number, str::to_owned);
+    let fill = |template, number| parameters.fill_template(template, number, str::to_owned);
     let mut commands = vec![fill(body, 0)];
     if line == "POST /request" && matches!(shape, Shape::Repeated | Shape::Logged) {
-        commands.extend((1..parameters.repeats(commands[0].len())).map(|number| fill(body, number)));
+        commands.extend((1..parameters.repeat_count(commands[0].len())).map(|number| fill(body, number)));
         commands.extend((shape == Shape::Logged).then(|| "put eve/logged 1".to_owned()));
     }
     EncodedRequest::Http {
@@ -58,10 +58,10 @@ fn encode(interface: Interface, row: &str, parameters: &StateParameters, shape: 
 
 pub fn requests() -> impl Iterator<Item = Request> {
     let tables: [(_, _, &[&str]); 4] = [
-        (Interface::Monitoring, Effect::Responds, &PROBES),
-        (Interface::Http, Effect::Responds, &PROBES),
+        (Interface::Monitoring, Effect::Responds, &PROBE_ROUTES),
+        (Interface::Http, Effect::Responds, &PROBE_ROUTES),
         (Interface::Http, Effect::Responds, ROUTES),
-        (Interface::Http, Effect::Destroys, &DESTRUCTIVE),
+        (Interface::Http, Effect::Destroys, &DESTRUCTIVE_ROUTES),
     ];
     tables.into_iter().flat_map(|(interface, effect, rows)| {
         rows.iter().map(move |&row| Request {

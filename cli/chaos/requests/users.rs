@@ -29,7 +29,7 @@ use std::{io, net::SocketAddr};
 
 const TIMEOUT: Nanos = Nanos::secs(30);
 /// The most writes that a session may have in flight.
-const SESSION_WRITES: usize = 64;
+const SESSION_WRITES_MAX: usize = 64;
 /// The limit on the total size of all copies of one request.
 const BATCH_BYTES: usize = 64 << 20;
 
@@ -75,7 +75,7 @@ impl User {
             let deadline = self.0.now() + TIMEOUT;
             let mut outcomes = Vec::new();
             let mut count = 0;
-            for request in requests.by_ref().take(SESSION_WRITES) {
+            for request in requests.by_ref().take(SESSION_WRITES_MAX) {
                 self.0.submit(Access::Write, request.into(), deadline);
                 count += 1;
             }
@@ -84,7 +84,7 @@ impl User {
                 outcomes.extend(self.0.completions().map(|completion| completion.outcome));
             }
             outcomes.into_iter().try_for_each(|outcome| into_result(outcome).map(drop))?;
-            if count < SESSION_WRITES {
+            if count < SESSION_WRITES_MAX {
                 return Ok(());
             }
         }
@@ -139,7 +139,7 @@ impl Sender {
         )?;
         login.await_responses()?;
         login.rejection.map_or(Ok(()), |reason| Err(io::Error::other(reason)))?;
-        Ok(Self { login: Some((name, AuthenticateResponse::decode(login.message)?.token)) })
+        Ok(Self { login: Some((name, AuthenticateResponse::decode(login.last_grpc_message)?.token)) })
     }
 
     /// Connects, and queues copies of a request, so that [`Exchange::run_iteration`] sends them together.
@@ -150,12 +150,12 @@ impl Sender {
         match encoded {
             EncodedRequest::Message(body) => {
                 self.log_in(member, &mut exchange)?;
-                exchange.queue(tagged(vec![body.clone(); copies]), copies)?;
+                exchange.queue(with_tags(vec![body.clone(); copies]), copies)?;
             }
             EncodedRequest::Pipeline(bodies) => {
                 self.log_in(member, &mut exchange)?;
                 // Wait for only one response, because the retries of a write share one.
-                exchange.queue(tagged(std::iter::repeat_n(bodies, copies).flatten().cloned()), 1)?;
+                exchange.queue(with_tags(std::iter::repeat_n(bodies, copies).flatten().cloned()), 1)?;
             }
             EncodedRequest::Frames { row, size } => {
                 let bytes = Bytes::from(frames::encode(*row, *size, token.unwrap_or_default()));
@@ -166,18 +166,18 @@ impl Sender {
             }
             EncodedRequest::Write(payload) => {
                 self.log_in(member, &mut exchange)?;
-                let writes = register_sessions(&mut exchange, copies.div_ceil(SESSION_WRITES))?.into_iter().flat_map(
-                    |session| {
-                        (1..=SESSION_WRITES as u64).map(Sequence).map(move |sequence| Body::Write {
+                let writes = register_sessions(&mut exchange, copies.div_ceil(SESSION_WRITES_MAX))?
+                    .into_iter()
+                    .flat_map(|session| {
+                        (1..=SESSION_WRITES_MAX as u64).map(Sequence).map(move |sequence| Body::Write {
                             session,
                             sequence,
                             acked: Sequence(0),
                             timeout: TIMEOUT,
                             payload: payload.clone(),
                         })
-                    },
-                );
-                exchange.queue(tagged(writes.take(copies)), copies)?;
+                    });
+                exchange.queue(with_tags(writes.take(copies)), copies)?;
             }
             EncodedRequest::Grpc { path, messages } => {
                 let mut client = Box::new(Client::new("http://localhost"));
@@ -206,14 +206,14 @@ impl Sender {
     fn log_in(&self, member: Ports, exchange: &mut Exchange) -> io::Result<()> {
         exchange.connect(member.client, Protocol::Native(Box::default()), Bytes::new(), 0)?;
         let Some((name, _)) = self.login else { return Ok(()) };
-        exchange.queue(tagged([Body::Login(Box::new(credentials(name))), Body::Members]), 1)?;
+        exchange.queue(with_tags([Body::Login(Box::new(credentials(name))), Body::Members]), 1)?;
         exchange.await_responses()
     }
 }
 
 /// Registers `count` sessions. If the member rejects a registration, the result has an invented session id instead.
 fn register_sessions(exchange: &mut Exchange, count: usize) -> io::Result<Vec<SessionId>> {
-    exchange.queue(tagged(vec![Body::Register; count]), count)?;
+    exchange.queue(with_tags(vec![Body::Register; count]), count)?;
     exchange.await_responses()?;
     let session = |response: &ClientResponse| match response {
         ClientResponse::Registered { session, .. } => *session,
@@ -222,6 +222,6 @@ fn register_sessions(exchange: &mut Exchange, count: usize) -> io::Result<Vec<Se
     Ok(exchange.responses.iter().map(session).collect())
 }
 
-fn tagged(bodies: impl IntoIterator<Item = Body>) -> impl Iterator<Item = ClientRequest> {
+fn with_tags(bodies: impl IntoIterator<Item = Body>) -> impl Iterator<Item = ClientRequest> {
     (1..).zip(bodies).map(|(tag, body)| ClientRequest::new(tag, body))
 }

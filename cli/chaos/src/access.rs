@@ -23,7 +23,7 @@ pub const APP_PASSWORD: &str = "battery staple";
 pub const TOKEN_USER: &str = "token";
 /// The name in the certificate of clients that log in. No user has this name, so the clients' permissions come from
 /// their password.
-pub const GUEST: &str = "guest";
+pub const GUEST_CERTIFICATE_NAME: &str = "guest";
 /// How long an etcd client waits for a connection to one member, and for each of its first calls to that member.
 const CONNECT_TIMEOUT: Nanos = Nanos::millis(500);
 
@@ -37,13 +37,13 @@ pub struct Secrets {
 
 impl Secrets {
     /// The certificate of the CA, and the certificate and the key of `user`.
-    pub fn files(&self, user: &str) -> [PathBuf; 3] {
+    pub fn tls_files(&self, user: &str) -> [PathBuf; 3] {
         ["trust/ca.crt", &format!("users/{user}.crt"), &format!("users/{user}.key")]
             .map(|name| self.directory.join(name))
     }
 
     pub fn tls(&self, user: &str) -> Result<Tls, CommandError> {
-        let [ca, certificate, key] = self.files(user);
+        let [ca, certificate, key] = self.tls_files(user);
         Tls::with_certificate(ca, certificate, key).map_err(|error| CommandError::system("read a certificate", error))
     }
 
@@ -57,19 +57,19 @@ impl Secrets {
 pub struct Access {
     pub endpoints: Vec<String>,
     /// Whether the client sends a password, if the cluster has users.
-    pub logs_in: bool,
+    pub sends_password: bool,
     secrets: Option<Secrets>,
 }
 
 impl Access {
     pub fn new(endpoints: Vec<String>, secrets: Option<Secrets>) -> Self {
-        Self { endpoints, logs_in: false, secrets }
+        Self { endpoints, sends_password: false, secrets }
     }
 
     /// The access for client `number`. Clients start at different members. Half of the even and half of the odd clients
     /// log in.
     pub fn for_client(&self, number: usize) -> Self {
-        let mut access = Self { logs_in: number % 4 >= 2, ..self.clone() };
+        let mut access = Self { sends_password: number % 4 >= 2, ..self.clone() };
         access.endpoints.rotate_left(number % self.endpoints.len());
         access
     }
@@ -94,17 +94,17 @@ impl Access {
         let Some(secrets) = &self.secrets else {
             return EtcdClient::connect(&format!("http://{address}"), &None, CONNECT_TIMEOUT);
         };
-        let [ca, certificate, key] = secrets.files(self.certificate_name());
+        let [ca, certificate, key] = secrets.tls_files(self.certificate_name());
         let tls = client_config(&ca, Some((&certificate, &key)), b"h2").map_err(CallError::unavailable)?;
         let mut connection = EtcdClient::connect(&format!("https://{address}"), &Some(Arc::new(tls)), CONNECT_TIMEOUT)?;
-        if self.logs_in {
+        if self.sends_password {
             log_in(&mut connection, &secrets.password())?;
         }
         Ok(connection)
     }
 
     fn certificate_name(&self) -> &'static str {
-        if self.logs_in { GUEST } else { APP_USER }
+        if self.sends_password { GUEST_CERTIFICATE_NAME } else { APP_USER }
     }
 
     fn tls(&self) -> Result<Option<Tls>, CommandError> {
@@ -113,7 +113,7 @@ impl Access {
 
     fn with_credentials(&self, options: ClientOptions) -> ClientOptions {
         let credentials = Credentials { user: APP_USER.into(), password: APP_PASSWORD.into() };
-        ClientOptions { credentials: (self.logs_in && self.secrets.is_some()).then_some(credentials), ..options }
+        ClientOptions { credentials: (self.sends_password && self.secrets.is_some()).then_some(credentials), ..options }
     }
 }
 

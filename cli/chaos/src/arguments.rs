@@ -4,7 +4,7 @@ use crate::plan::{Fault, Faults, parse_faults};
 use clap::Args;
 use iosdb::{
     exit::{CommandError, Exit},
-    options::duration,
+    options::parse_positive_duration,
 };
 use iosdb_core::Nanos;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ pub struct ChaosOptions {
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub clients: u8,
     /// Shortest time between two requests of a client. Raise it to save CPU time
-    #[arg(long, value_name = "TIME", default_value = "8ms", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "8ms", value_parser = parse_positive_duration)]
     pub pace: Nanos,
     /// New or empty directory for data, logs and the history [default: a temporary one, removed after a successful run]
     #[arg(long, value_name = "DIR")]
@@ -71,7 +71,7 @@ impl ChaosOptions {
 
 /// Parses a duration that is greater than zero and at most [`DURATION_MAX`].
 fn parse_duration(text: &str) -> Result<Nanos, String> {
-    match duration(text)? {
+    match parse_positive_duration(text)? {
         duration if duration > DURATION_MAX => Err(format!("must be at most {DURATION_MAX}; use several runs instead")),
         duration => Ok(duration),
     }

@@ -34,7 +34,7 @@ pub fn kill_archiver(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError
 /// Takes a backup under load, and later restores the cluster from it. The archiver keeps running.
 pub fn restore_backup(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let before = current_revision(cluster)?;
-    let backup = parse(&cluster.ios("backup ios.backup -o json")?)?;
+    let backup = parse_json(&cluster.ios("backup ios.backup -o json")?)?;
     let revision = Revision(backup["revision"].as_u64().unwrap_or(0));
     ensure(revision >= before, format!("a backup that began after revision {before} is older: {backup}"))?;
     cluster.await_responses()?;
@@ -124,7 +124,7 @@ fn current_revision(cluster: &TestCluster) -> Result<Revision, RunError> {
 /// file.
 fn await_archived(cluster: &mut TestCluster, revision: Revision) -> Result<(), RunError> {
     cluster.retry(|cluster| {
-        let summary = parse(&cluster.ios("backup inspect archive -o json")?)?;
+        let summary = parse_json(&cluster.ios("backup inspect archive -o json")?)?;
         let end = summary["archive"]["covers"][0]["to"]["revision"].as_u64();
         ensure(end >= Some(revision.0), format!("the archive does not reach revision {revision}: {summary}"))
     })
@@ -137,23 +137,23 @@ pub fn check_archive(cluster: &mut TestCluster) -> Result<Vec<Change>, RunError>
     await_archived(cluster, last)?;
     let history = cluster.ios(&format!("history --prefix= --archive archive --from {first} --to {last} -o json"))?;
     let origin = unix_ns() - cluster.now().0;
-    compare(&history, &watched, |arrival| {
+    compare_with_watched(&history, &watched, |arrival| {
         let follows_jump = cluster.clock_jumps.iter().any(|jump| (*jump..*jump + CLOCK_JUMP_GRACE).contains(&arrival));
         (!follows_jump).then_some(UnixTime((origin + arrival.0) / 1_000_000))
     })?;
     Ok(watched.changes)
 }
 
-/// Compares the archive's `history` with the changes that the watches received. `time_of_day` converts the arrival time
-/// of a change, and returns `None` if the change's timestamp must not be checked.
-fn compare(
+/// Compares the archive's `history` with the changes that the watches received. `wall_clock_time` converts the arrival
+/// time of a change, and returns `None` if the change's timestamp must not be checked.
+fn compare_with_watched(
     history: &str,
     watched: &WatchedChanges,
-    time_of_day: impl Fn(Time) -> Option<UnixTime>,
+    wall_clock_time: impl Fn(Time) -> Option<UnixTime>,
 ) -> Result<(), RunError> {
     let mut archived = BTreeMap::new();
     for line in history.lines() {
-        let change = parse(line)?;
+        let change = parse_json(line)?;
         let value = change["value"].as_str().map(|value| abridge(value.as_bytes()));
         let time = change["time"].as_str().unwrap_or_default().to_owned();
         archived.insert((change["revision"].as_u64(), change["key"].as_str().map(Vec::from)), (value, time));
@@ -164,14 +164,14 @@ fn compare(
         let (archived_value, time) = change.ok_or_else(|| violation(format!("the archive lacks {name}")))?;
         let is_equal = archived_value.as_ref() == value.as_ref().map(|value| &value.bytes);
         ensure(is_equal, format!("the archive has another value for {name}"))?;
-        let Some(seen) = time_of_day(*arrival) else { continue };
+        let Some(seen) = wall_clock_time(*arrival) else { continue };
         let [earliest, latest] = [-1, 1].map(|sign| seen.shifted(sign * TIME_ERROR_MAX_MILLIS).to_string());
         ensure((earliest..latest).contains(time), format!("the archive dates {name} {time}, not near {seen}"))?;
     }
     ensure(history.lines().count() == watched.changes.len(), "the archive has changes that no watch has received")
 }
 
-fn parse(text: &str) -> Result<Json, RunError> {
+fn parse_json(text: &str) -> Result<Json, RunError> {
     serde_json::from_str(text).map_err(|error| violation(format!("`ios` has printed no JSON ({error}): {text}")))
 }
 
@@ -183,8 +183,9 @@ mod tests {
     fn missing_extra_altered_and_misdated_changes_are_found() {
         let deletion = Change { revision: Revision(2), key: "k".into(), value: None, previous: None };
         let watched = WatchedChanges { changes: vec![deletion], arrival_times: vec![Time::ZERO] };
-        let verdict =
-            |history: &str| format!("{:?}", compare(history, &watched, |_| Some(UnixTime(1_798_761_600_000))));
+        let verdict = |history: &str| {
+            format!("{:?}", compare_with_watched(history, &watched, |_| Some(UnixTime(1_798_761_600_000))))
+        };
         let good = r#"{"key":"k","revision":2,"time":"2027-01-01T00:00:01.000Z"}"#;
         assert_eq!(verdict(good), "Ok(())");
         assert!(verdict("").contains("lacks the change of k"));

@@ -13,8 +13,8 @@ pub struct Cgroup(PathBuf);
 
 impl Cgroup {
     pub fn create(name: &str, bytes: u64) -> io::Result<Self> {
-        let own = fs::read_to_string("/proc/self/cgroup")?;
-        let (parent, limit, swap) = match own.lines().find_map(|line| line.split_once(":memory:")) {
+        let own_cgroups = fs::read_to_string("/proc/self/cgroup")?;
+        let (parent, limit, swap) = match own_cgroups.lines().find_map(|line| line.split_once(":memory:")) {
             Some((_, path)) => (format!("{ROOT}/memory{path}"), "memory.limit_in_bytes", "memory.swappiness"),
             // In cgroup v2, only the root cgroup may have both processes and children with limits.
             None => (ROOT.to_owned(), "memory.max", "memory.swap.max"),

@@ -7,7 +7,7 @@
 
 use crate::{
     outcome::{FaultOutcome, RunError, ensure, system_error},
-    procedures::{await_no_diagnostics, diagnostics},
+    procedures::{await_no_diagnostics, doctor_diagnostics},
     test_cluster::{TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb_client::driver::send_request;
@@ -23,9 +23,9 @@ use std::{
 };
 
 /// The directories where packages install the library. The `*` stands for the name of the architecture.
-const LIBRARY_DIRS: [&str; 4] =
+const FAKETIME_DIRS: [&str; 4] =
     ["/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime"];
-const LIBRARY: &str = "libfaketimeMT.so.1";
+const FAKETIME_LIBRARY: &str = "libfaketimeMT.so.1";
 /// Smallest and largest jump in seconds. The smallest is far shorter than a client session's lifetime, and the largest
 /// is longer than that lifetime.
 const JUMP_SECONDS: (i64, i64) = (1, 120);
@@ -38,15 +38,17 @@ const TRANSFER_TIMEOUT: Nanos = Nanos::secs(5);
 const STEP_DOWN_REASONS: [&str; 2] = ["NoQuorum", "DiskStalled"];
 /// Shortest and longest time between two jumps.
 const JUMP_INTERVAL: (Nanos, Nanos) = (Nanos::millis(500), Nanos::millis(1500));
-const DAY: i64 = 86_400;
+const SECONDS_PER_DAY: i64 = 86_400;
 /// Offsets of the time of day, in seconds. With the first and the last offset, all certificates appear invalid.
-const DATE_ERRORS: [i64; 5] = [-30 * DAY, -120, 45, 30 * DAY, 400 * DAY];
+const DATE_ERRORS: [i64; 5] = [-30 * SECONDS_PER_DAY, -120, 45, 30 * SECONDS_PER_DAY, 400 * SECONDS_PER_DAY];
 
 /// Makes the clock of one member jump several times, forward and back.
 pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let Some(library) = find_library() else { return skipped(format!("there is no {LIBRARY}: install faketime")) };
+    let Some(library) = find_faketime_library() else {
+        return skipped(format!("there is no {FAKETIME_LIBRARY}: install faketime"));
+    };
     let id = cluster.pick_member();
-    let file = restart_with_false_clock(cluster, id, library, &[("FAKETIME_NO_CACHE", "1")])?;
+    let file = restart_with_fake_clock(cluster, id, library, &[("FAKETIME_NO_CACHE", "1")])?;
     let mut offset = 0;
     let mut jumps = Vec::new();
     let mut observed_jumps = 0;
@@ -59,12 +61,13 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         let jump = if cluster.rng.random_bool(0.3) { -jump } else { jump };
         offset += jump;
         cluster.clock_jumps.push(before.0);
-        set_offset(&file, offset)?;
+        set_clock_offset(&file, offset)?;
         jumps.push(format!("{jump:+} s"));
         cluster.wait_between(JUMP_INTERVAL.0, JUMP_INTERVAL.1)?;
         let after = (cluster.now(), log_time(cluster, id));
-        observed_jumps +=
-            u64::from(is_leader && (is_jump(before, after, jump) || count_step_downs(cluster, id) > step_downs_before));
+        observed_jumps += u64::from(
+            is_leader && (shows_clock_jump(before, after, jump) || count_step_downs(cluster, id) > step_downs_before),
+        );
     }
     cluster.await_recovery()?;
     cluster.stop(id)?;
@@ -79,24 +82,26 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 /// Gives the leader a wrong time of day, and corrects it without a restart. The check of the archive later shows that
 /// the other members' clocks have outvoted the wrong one.
 pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let Some(library) = find_library() else { return skipped(format!("there is no {LIBRARY}: install faketime")) };
+    let Some(library) = find_faketime_library() else {
+        return skipped(format!("there is no {FAKETIME_LIBRARY}: install faketime"));
+    };
     let id = cluster.pick_member();
     let settings = [("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("FAKETIME_CACHE_DURATION", "1"), ("NO_FAKE_STAT", "1")];
-    let file = restart_with_false_clock(cluster, id, library, &settings)?;
+    let file = restart_with_fake_clock(cluster, id, library, &settings)?;
     make_leader(cluster, id)?;
-    let victim = cluster.describe(id);
+    let victim = cluster.describe_member(id);
     let error = *DATE_ERRORS.choose(&mut cluster.rng).expect("the list is not empty");
-    set_offset(&file, error)?;
+    set_clock_offset(&file, error)?;
     cluster.retry(|cluster| {
         let is_reported = cluster.members.get(id).log().contains("certificate-invalid")
-            || diagnostics(cluster)?
+            || doctor_diagnostics(cluster)?
                 .iter()
                 .any(|diagnostic| diagnostic["name"] == "clock-off" && diagnostic["node"] == id);
         ensure(is_reported, format!("nothing reports that the clock of n{id} is wrong by {error} s"))
     })?;
     cluster.wait_between(Nanos::secs(1), Nanos::secs(4))?;
     cluster.await_responses()?;
-    set_offset(&file, 0)?;
+    set_clock_offset(&file, 0)?;
     cluster.await_recovery()?;
     await_no_diagnostics(cluster)?;
     cluster.stop(id)?;
@@ -104,16 +109,16 @@ pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("{victim}: an error of {error:+} s was reported"))
 }
 
-/// Restarts a member under `faketime`, and returns the file for [`set_offset`]. `settings` are environment variables
-/// for that library.
-fn restart_with_false_clock(
+/// Restarts a member under `faketime`, and returns the file for [`set_clock_offset`]. `settings` are environment
+/// variables for that library.
+fn restart_with_fake_clock(
     cluster: &mut TestCluster,
     id: u8,
     library: PathBuf,
     settings: &[(&'static str, &str)],
 ) -> Result<PathBuf, RunError> {
     let file = cluster.members.root().join(format!("n{id}.clock"));
-    set_offset(&file, 0)?;
+    set_clock_offset(&file, 0)?;
     let mut environment = vec![("LD_PRELOAD", library.into()), ("FAKETIME_TIMESTAMP_FILE", file.clone().into())];
     environment.extend(settings.iter().map(|(name, value)| (*name, OsString::from(value))));
     cluster.stop(id)?;
@@ -123,7 +128,7 @@ fn restart_with_false_clock(
 
 /// Whether log time shows a jump of `jump` seconds between `before` and `after`. Each of the two is a pair: real time
 /// and log time.
-fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64) -> bool {
+fn shows_clock_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64) -> bool {
     let (Some(from), Some(to)) = (before.1, after.1) else { return false };
     let log_elapsed = to.since(from);
     let real_elapsed = after.0.since(before.0);
@@ -162,14 +167,14 @@ fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
 
 /// Writes the clock offset in seconds. The library reads the file whenever the process reads a clock, so the file is
 /// replaced atomically.
-fn set_offset(file: &Path, offset: i64) -> Result<(), RunError> {
+fn set_clock_offset(file: &Path, offset: i64) -> Result<(), RunError> {
     let temporary = file.with_extension("new");
     let written = fs::write(&temporary, format!("{offset:+}\n")).and_then(|()| fs::rename(&temporary, file));
     written.map_err(|error| system_error("set a clock", error))
 }
 
-fn find_library() -> Option<PathBuf> {
-    let directories = LIBRARY_DIRS.iter().flat_map(|dir| match dir.split_once('*') {
+fn find_faketime_library() -> Option<PathBuf> {
+    let directories = FAKETIME_DIRS.iter().flat_map(|dir| match dir.split_once('*') {
         Some((parent, subdirectory)) => {
             let architectures = fs::read_dir(parent).into_iter().flatten().flatten();
             let library_directory =
@@ -178,7 +183,7 @@ fn find_library() -> Option<PathBuf> {
         }
         None => vec![PathBuf::from(dir)],
     });
-    directories.map(|dir| dir.join(LIBRARY)).find(|path| path.exists())
+    directories.map(|dir| dir.join(FAKETIME_LIBRARY)).find(|path| path.exists())
 }
 
 #[cfg(test)]
@@ -188,10 +193,10 @@ mod tests {
     #[test]
     fn a_jump_is_told_apart_from_normally_elapsed_time() {
         let at = |real: u64, log: u64| (Time(real * 1_000_000_000), Some(Time(log * 1_000_000_000)));
-        assert!(is_jump(at(10, 5), at(11, 66), 60));
-        assert!(!is_jump(at(10, 5), at(11, 6), 60), "an ordinary second");
-        assert!(is_jump(at(10, 5), at(12, 5), -60));
-        assert!(!is_jump(at(10, 5), at(12, 7), -60), "log time did not stop");
-        assert!(!is_jump((Time(1), None), at(12, 7), 1), "the member is not the leader");
+        assert!(shows_clock_jump(at(10, 5), at(11, 66), 60));
+        assert!(!shows_clock_jump(at(10, 5), at(11, 6), 60), "an ordinary second");
+        assert!(shows_clock_jump(at(10, 5), at(12, 5), -60));
+        assert!(!shows_clock_jump(at(10, 5), at(12, 7), -60), "log time did not stop");
+        assert!(!shows_clock_jump((Time(1), None), at(12, 7), 1), "the member is not the leader");
     }
 }

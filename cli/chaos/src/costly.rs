@@ -10,8 +10,8 @@ use clap::Args;
 use iosdb::{
     TempDir,
     exit::{CommandError, Exit},
-    options::{Format, Global, duration},
-    output::line,
+    options::{Format, Global, parse_positive_duration},
+    output::print_line,
     own_path,
 };
 use iosdb_chaos::{
@@ -48,9 +48,9 @@ const LIMITS: UserLimits = UserLimits {
     leases: NonZeroU32::new(100),
 };
 /// Bytes of the quota for each unit of a state's size. States fill most of the quota.
-const UNIT_BYTES: u64 = 480;
+const QUOTA_BYTES_PER_UNIT: u64 = 480;
 /// The numbers of copies in a batch. The largest is just within the user's rate limit.
-const COPIES: [usize; 3] = [8, 128, 900];
+const BATCH_SIZES: [usize; 3] = [8, 128, 900];
 /// How long a sender waits for the responses to a batch.
 const BATCH_TIMEOUT: Nanos = Nanos::secs(1);
 const TICK: Nanos = Nanos::millis(10);
@@ -69,16 +69,16 @@ pub struct CostlyOptions {
     #[arg(long)]
     no_limits: bool,
     /// How long to send requests
-    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = duration)]
+    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = parse_positive_duration)]
     length: Nanos,
     /// How long to attack the TLS ports of another cluster beforehand. This needs `openssl`
-    #[arg(long = "tls-for", value_name = "TIME", default_value = "30s", value_parser = duration)]
+    #[arg(long = "tls-for", value_name = "TIME", default_value = "30s", value_parser = parse_positive_duration)]
     tls_length: Nanos,
     /// Stop after the attacks on TLS, which do not need root
     #[arg(long)]
     only_tls: bool,
     /// Highest accepted CPU time of one step
-    #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = parse_positive_duration)]
     step_at_most: Nanos,
     /// Decides the random requests and their members
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -111,25 +111,25 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
     let directory = TempDir::create(&options.data)?;
     let addresses = [(); 3].map(|()| Addresses::on_host(unique_loopback_address()));
     let mut cluster = LocalCluster::prepare(&binary, directory.path(), "", &addresses)?;
-    start(&mut cluster, &groups)?;
+    restart_members(&mut cluster, &groups)?;
     cluster.await_leader(START_TIMEOUT)?;
     let members: Vec<Ports> = cluster.members().iter().map(ports).collect();
     let failed = |error| CommandError::system("prepare the users", error);
     let limits = if options.no_limits { UserLimits::default() } else { LIMITS };
     add_users(members[0], options.quota, limits).map_err(failed)?;
     let root = Sender::new(Caller::Root, members[0]).map_err(failed)?;
-    let statuses = || members.iter().filter_map(|member| status(&root, *member)).collect::<Vec<_>>();
+    let statuses = || members.iter().filter_map(|member| query_member_status(&root, *member)).collect::<Vec<_>>();
     let view = |statuses: &[Status]| statuses.iter().map(|status| status.view).max().unwrap_or(View::ZERO);
 
     let mut report = Report::default();
     let before = statuses();
-    attack(&cluster, options, &mut report).map_err(failed)?;
+    run_attackers(&cluster, options, &mut report).map_err(failed)?;
     let after = statuses();
     report.violations.extend(cluster.check().err().map(|error| error.to_string()));
     report.require(after.len() == members.len(), "a member does not answer");
     report.require(view(&after) <= view(&before), "there was an election");
 
-    start(&mut cluster, &groups)?;
+    restart_members(&mut cluster, &groups)?;
     let applied = after.iter().map(|status| status.applied).max();
     let deadline = now() + START_TIMEOUT;
     let has_recovered = |status: &&Status| status.leader.is_some() && Some(status.applied) >= applied;
@@ -138,7 +138,7 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
         pause(Nanos::millis(200));
     }
     report.require(all_recovered(), "not all members restart");
-    report.observe(&cluster);
+    report.record_peak_memory(&cluster);
     report.step_us = cluster.members().iter().filter_map(longest_step_us).max();
     report.require(report.step_us.is_some(), "the members logged no long step: the load is too light to tell");
     report.require(report.step_us <= Some(options.step_at_most.0 / 1000), "a step took too long");
@@ -146,7 +146,7 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
 }
 
 /// Kills the running members, and starts all members in their cgroups.
-fn start(cluster: &mut LocalCluster, groups: &[Cgroup]) -> Result<(), CommandError> {
+fn restart_members(cluster: &mut LocalCluster, groups: &[Cgroup]) -> Result<(), CommandError> {
     cluster.ids().for_each(|id| _ = cluster.get_mut(id).kill());
     for (id, group) in cluster.ids().zip(groups) {
         let member = cluster.get_mut(id);
@@ -156,7 +156,7 @@ fn start(cluster: &mut LocalCluster, groups: &[Cgroup]) -> Result<(), CommandErr
     Ok(())
 }
 
-fn status(root: &Sender, member: Ports) -> Option<Status> {
+fn query_member_status(root: &Sender, member: Ports) -> Option<Status> {
     let mut exchange = root.prepare(member, &EncodedRequest::Message(Admin::Status.into()), 1).ok()?;
     exchange.await_responses().ok()?;
     if let ClientResponse::Status { status, .. } = exchange.responses.pop()? { Some(*status) } else { None }
@@ -164,7 +164,7 @@ fn status(root: &Sender, member: Ports) -> Option<Status> {
 
 /// Runs both attackers. This thread refreshes the lease and monitors the members' memory, until the time is up or a
 /// member exits.
-fn attack(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) -> io::Result<()> {
+fn run_attackers(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) -> io::Result<()> {
     let members: Vec<Ports> = cluster.members().iter().map(ports).collect();
     let mut holder = User::new(Some("bob"), members[0])?;
     holder.write(&[Operation::Grant { lease: LEASE, ttl: LEASE_TTL }])?;
@@ -176,7 +176,7 @@ fn attack(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) 
         let is_over = &is_over;
         let attackers = [Caller::Limited, Caller::Unauthenticated]
             .map(|caller| scope.spawn(move || Attacker::run(caller, members, options, is_over)));
-        while now() < end && report.observe(cluster) {
+        while now() < end && report.record_peak_memory(cluster) {
             let start = now();
             // A single refresh may fail. The check is whether the lease still exists at the end.
             let _ = holder.write(&[Operation::Refresh { leases: List::new(&lease) }]);
@@ -195,7 +195,7 @@ fn attack(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) 
 }
 
 #[derive(Clone, Copy, Default)]
-struct Load {
+struct AttackCounts {
     batches: usize,
     successes: usize,
 }
@@ -204,17 +204,23 @@ struct Attacker<'a> {
     sender: Sender,
     members: &'a [Ports],
     rng: ChaCha8Rng,
-    load: Load,
+    load: AttackCounts,
 }
 
 impl<'a> Attacker<'a> {
-    fn run(caller: Caller, members: &'a [Ports], options: &CostlyOptions, is_over: &AtomicBool) -> io::Result<Load> {
+    fn run(
+        caller: Caller,
+        members: &'a [Ports],
+        options: &CostlyOptions,
+        is_over: &AtomicBool,
+    ) -> io::Result<AttackCounts> {
         let rng = ChaCha8Rng::seed_from_u64(options.seed ^ caller as u64);
-        let mut attacker = Self { sender: Sender::new(caller, members[0])?, members, rng, load: Load::default() };
+        let mut attacker =
+            Self { sender: Sender::new(caller, members[0])?, members, rng, load: AttackCounts::default() };
         let is_own = |case: &Case| case.caller == caller;
         let cases: Vec<Case> = Case::all().into_iter().filter(is_own).collect();
         let worst_cases = worst_cases();
-        let size = (options.quota / UNIT_BYTES) as usize;
+        let size = (options.quota / QUOTA_BYTES_PER_UNIT) as usize;
         let mut builder = (caller == Caller::Limited).then(|| StateBuilder::new(members[0], size)).transpose()?;
         for (state, case) in
             worst_cases.iter().filter(|(_, case)| is_own(case)).cycle().take_while(|_| !is_over.load(Relaxed))
@@ -226,8 +232,8 @@ impl<'a> Attacker<'a> {
                 tracing::info!(state = state.name, %error, "incomplete state");
             }
             let parameters = builder.as_ref().map_or(StateParameters::new(size), |builder| builder.parameters.clone());
-            attacker.send(*case, &parameters, COPIES[2], state.name);
-            for copies in COPIES {
+            attacker.send(*case, &parameters, BATCH_SIZES[2], state.name);
+            for copies in BATCH_SIZES {
                 let case = *cases.choose(&mut attacker.rng).expect("every caller has cases");
                 attacker.send(case, &parameters, copies, state.name);
             }
@@ -258,14 +264,15 @@ impl<'a> Attacker<'a> {
             pause(TICK);
         }
         tracing::info!(state, %case, copies, exchange.successes, exchange.rejection, "sent");
-        self.load = Load { batches: self.load.batches + 1, successes: self.load.successes + exchange.successes };
+        self.load =
+            AttackCounts { batches: self.load.batches + 1, successes: self.load.successes + exchange.successes };
     }
 }
 
 #[derive(Default)]
 struct Report {
     /// The load that the limited user and the unauthenticated client have generated, in this order.
-    loads: [Load; 2],
+    loads: [AttackCounts; 2],
     /// The peak resident memory of each member. The cgroup's own peak says little, because it includes the page cache.
     peak_mib: [u64; 3],
     step_us: Option<u64>,
@@ -280,7 +287,7 @@ impl Report {
     }
 
     /// Updates the peak memory of each member. Returns whether all members are alive.
-    fn observe(&mut self, cluster: &LocalCluster) -> bool {
+    fn record_peak_memory(&mut self, cluster: &LocalCluster) -> bool {
         cluster
             .members()
             .iter()
@@ -292,14 +299,14 @@ impl Report {
         let Self { loads: [user, unauthenticated], peak_mib, step_us, slowest_refresh, violations } = self;
         let refresh_ms = slowest_refresh.0 / 1_000_000;
         if global.output == Some(Format::Json) {
-            line(json!({
+            print_line(json!({
                 "user_batches": user.batches, "user_successes": user.successes,
                 "unauthenticated_batches": unauthenticated.batches,
                 "peak_mib": peak_mib, "step_us": step_us, "refresh_ms": refresh_ms, "violations": violations,
             }))?;
         } else {
             let step = step_us.map_or("not known".to_owned(), |us| format!("{} ms of CPU time", us / 1000));
-            line(format!(
+            print_line(format!(
                 "batches: {} of the limited user, with {} successful answers; {} of the unauthenticated client\n\
                  peak memory of the members: {peak_mib:?} MiB\n\
                  longest step: {step}\n\

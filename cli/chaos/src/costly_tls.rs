@@ -7,7 +7,7 @@ use crate::steps::longest_step_us;
 use iosdb::{
     TempDir,
     exit::{CommandError, Exit},
-    output::notice,
+    output::print_notice,
 };
 use iosdb_client::{ClientOptions, Store, Tls};
 use iosdb_core::{
@@ -41,7 +41,7 @@ const START_TIMEOUT: Nanos = Nanos::secs(120);
 /// How long an honest client, or an attacker, waits for a response.
 const TIMEOUT: Nanos = Nanos::secs(10);
 /// The number of connections that attack one port simultaneously.
-const BURST: usize = 24;
+const BURST_CONNECTIONS: usize = 24;
 /// The length of a flood of records on one connection.
 const FLOOD_BYTES: usize = 128 << 10;
 const PEER_ALPN: &[u8] = b"ios-peer";
@@ -103,7 +103,7 @@ pub fn run(binary: &Path, data: &Path, length: Nanos, step_at_most: Nanos) -> Re
     let tls = tls.map_err(|error| CommandError::system("read a certificate", error))?;
     let mut cluster = LocalCluster::prepare(binary, root, SETTINGS, &addresses)?;
     cluster.set_tls(Some(&tls));
-    cluster.ids().try_for_each(|id| start(cluster.get_mut(id)))?;
+    cluster.ids().try_for_each(|id| start_member(cluster.get_mut(id)))?;
     let leader = cluster.await_leader(START_TIMEOUT)?;
     let view_before = highest_view(&cluster);
 
@@ -113,7 +113,7 @@ pub fn run(binary: &Path, data: &Path, length: Nanos, step_at_most: Nanos) -> Re
         let is_over = &is_over;
         let attackers: Vec<_> =
             ports.map(|(port, alpn)| scope.spawn(move || flood(root, port, alpn, is_over))).collect();
-        let served = serve_honest_parties(&mut cluster, (leader + 1) % 3, &tls, length);
+        let served = run_legitimate_clients(&mut cluster, (leader + 1) % 3, &tls, length);
         is_over.store(true, Relaxed);
         let handshakes = attackers.into_iter().map(|attacker| attacker.join().expect("an attacker does not panic"));
         (served, handshakes.collect::<Vec<_>>())
@@ -121,10 +121,10 @@ pub fn run(binary: &Path, data: &Path, length: Nanos, step_at_most: Nanos) -> Re
 
     let step_us = cluster.members().iter().filter_map(longest_step_us).max().unwrap_or(0);
     let total: usize = handshakes.iter().sum();
-    notice(format_args!("TLS: {total} hostile handshakes; longest step: {} ms of CPU time", step_us / 1000));
+    print_notice(format_args!("TLS: {total} hostile handshakes; longest step: {} ms of CPU time", step_us / 1000));
     let mut violations = Vec::new();
     match served {
-        Ok(slowest) => notice(format_args!("TLS: slowest write of a new client: {} ms", slowest.0 / 1_000_000)),
+        Ok(slowest) => print_notice(format_args!("TLS: slowest write of a new client: {} ms", slowest.0 / 1_000_000)),
         Err(error) => violations.push(error.message),
     }
     violations.extend(cluster.check().err().map(|error| error.to_string()));
@@ -143,7 +143,7 @@ pub fn run(binary: &Path, data: &Path, length: Nanos, step_at_most: Nanos) -> Re
     Err(CommandError::new(Exit::Unhealthy, format!("during the attacks on TLS: {}", violations.join("; "))))
 }
 
-fn start(member: &mut MemberProcess) -> Result<(), CommandError> {
+fn start_member(member: &mut MemberProcess) -> Result<(), CommandError> {
     let mut command = member.serve_command();
     Ok(member.spawn(command.args(["--log", "info,steps=debug"]).process_group(0))?)
 }
@@ -154,7 +154,7 @@ fn highest_view(cluster: &LocalCluster) -> Option<View> {
 
 /// Writes through new connections for `length`. Halfway, restarts `follower`, and then writes through it alone.
 /// Returns the longest time that a write has taken while no member was starting.
-fn serve_honest_parties(
+fn run_legitimate_clients(
     cluster: &mut LocalCluster,
     follower: u8,
     tls: &Tls,
@@ -175,7 +175,7 @@ fn serve_honest_parties(
         slowest = slowest.max(write(&endpoints, TIMEOUT)?);
     }
     cluster.get_mut(follower).kill();
-    start(cluster.get_mut(follower))?;
+    start_member(cluster.get_mut(follower))?;
     let only_follower = [endpoints[usize::from(follower)].clone()];
     write(&only_follower, TIMEOUT.times(3))?;
     while Clock::default().now() < end {
@@ -192,7 +192,7 @@ fn flood(root: &Path, port: SocketAddr, alpn: &[u8], is_over: &AtomicBool) -> us
     let mut handshakes = 0;
     loop {
         for attack in ATTACKS {
-            match attack.burst(&attack.client(root, alpn), source, port) {
+            match attack.send_burst(&attack.client_config(root, alpn), source, port) {
                 Ok(count) => handshakes += count,
                 Err(error) => tracing::info!(?attack, %port, %error, "not sent"),
             }
@@ -204,7 +204,7 @@ fn flood(root: &Path, port: SocketAddr, alpn: &[u8], is_over: &AtomicBool) -> us
 }
 
 impl Attack {
-    fn client(self, root: &Path, alpn: &[u8]) -> Arc<ClientConfig> {
+    fn client_config(self, root: &Path, alpn: &[u8]) -> Arc<ClientConfig> {
         let name = if root.join(format!("{self:?}.crt")).exists() { format!("{self:?}") } else { "member".to_owned() };
         let certificate = root.join(format!("{name}.crt"));
         let key = root.join(format!("{name}.key"));
@@ -218,9 +218,9 @@ impl Attack {
 
     /// Opens many connections, and sends each flight on all of them at once, so that the member finds them all ready
     /// in one iteration of its event loop. Returns how many handshakes the member has responded to.
-    fn burst(self, client: &Arc<ClientConfig>, source: Ipv4Addr, port: SocketAddr) -> io::Result<usize> {
+    fn send_burst(self, client: &Arc<ClientConfig>, source: Ipv4Addr, port: SocketAddr) -> io::Result<usize> {
         let mut connections = Vec::new();
-        for _ in 0..BURST {
+        for _ in 0..BURST_CONNECTIONS {
             connections.push((connect_from(source, port)?, connect(client.clone(), &port.to_string())?));
         }
         // The member may close any connection at any time, so errors are expected from here on.
@@ -329,51 +329,51 @@ fn issue_member_certificate(root: &Path, members: &[Addresses]) -> io::Result<()
     Ok(())
 }
 
-type Issued = CertifiedIssuer<'static, KeyPair>;
+type IssuedCertificate = CertifiedIssuer<'static, KeyPair>;
 
 /// Writes a certificate file and a key file for each attack that has its own chain.
 fn write_hostile_chains(root: &Path) -> io::Result<()> {
-    let write = |attack: Attack, leaf: Issued, intermediates: Vec<&Issued>| {
-        let chain: String = [&leaf].into_iter().chain(intermediates).map(Issued::pem).collect();
+    let write = |attack: Attack, leaf: IssuedCertificate, intermediates: Vec<&IssuedCertificate>| {
+        let chain: String = [&leaf].into_iter().chain(intermediates).map(IssuedCertificate::pem).collect();
         fs::write(root.join(format!("{attack:?}.crt")), chain)?;
         fs::write(root.join(format!("{attack:?}.key")), leaf.key().serialize_pem())
     };
-    let mut levels = vec![authority("untrusted", None)];
+    let mut levels = vec![new_authority("untrusted", None)];
     for level in 0..6 {
-        levels.push(authority(&level.to_string(), Some(&levels[level])));
+        levels.push(new_authority(&level.to_string(), Some(&levels[level])));
     }
     let repeated = levels[1..].iter().flat_map(|level| [level; 7]).collect();
-    write(Attack::RepeatedIntermediates, leaf(1, &levels[6]), repeated)?;
+    write(Attack::RepeatedIntermediates, new_leaf(1, &levels[6]), repeated)?;
 
-    let untrusted = authority("same", None);
-    let namesakes: Vec<_> = (0..100).map(|_| authority("same", Some(&untrusted))).collect();
-    write(Attack::IntermediatesWithOneName, leaf(1, &untrusted), namesakes.iter().collect())?;
+    let untrusted = new_authority("same", None);
+    let same_name_authorities: Vec<_> = (0..100).map(|_| new_authority("same", Some(&untrusted))).collect();
+    write(Attack::IntermediatesWithOneName, new_leaf(1, &untrusted), same_name_authorities.iter().collect())?;
 
-    let impostor = authority("ca", None);
-    let forged: Vec<_> = (0..20).map(|_| authority("forged", Some(&impostor))).collect();
-    write(Attack::ForgedIntermediates, leaf(1, &forged[0]), forged.iter().collect())?;
-    write(Attack::HugeCertificate, leaf(20_000, &impostor), Vec::new())
+    let impostor = new_authority("ca", None);
+    let forged: Vec<_> = (0..20).map(|_| new_authority("forged", Some(&impostor))).collect();
+    write(Attack::ForgedIntermediates, new_leaf(1, &forged[0]), forged.iter().collect())?;
+    write(Attack::HugeCertificate, new_leaf(20_000, &impostor), Vec::new())
 }
 
-fn named(name: &str, hosts: Vec<String>) -> CertificateParams {
+fn certificate_params(name: &str, hosts: Vec<String>) -> CertificateParams {
     let mut params = CertificateParams::new(hosts).expect("the hosts are ASCII");
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params
 }
 
-fn authority(name: &str, issuer: Option<&Issued>) -> Issued {
-    let mut params = named(name, Vec::new());
+fn new_authority(name: &str, issuer: Option<&IssuedCertificate>) -> IssuedCertificate {
+    let mut params = certificate_params(name, Vec::new());
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     sign(params, issuer)
 }
 
 /// A certificate with the name of a member, so that the peer port goes on to verify its chain.
-fn leaf(host_count: usize, issuer: &Issued) -> Issued {
-    sign(named("member", vec!["x".to_owned(); host_count]), Some(issuer))
+fn new_leaf(host_count: usize, issuer: &IssuedCertificate) -> IssuedCertificate {
+    sign(certificate_params("member", vec!["x".to_owned(); host_count]), Some(issuer))
 }
 
-fn sign(params: CertificateParams, issuer: Option<&Issued>) -> Issued {
+fn sign(params: CertificateParams, issuer: Option<&IssuedCertificate>) -> IssuedCertificate {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("the system has random numbers");
     let signed = match issuer {
         Some(issuer) => CertifiedIssuer::signed_by(params, key, issuer),

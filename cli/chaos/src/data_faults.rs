@@ -10,7 +10,7 @@ use crate::{
     process_faults::pause_member,
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, no_effect, took_effect},
 };
-use iosdb::{exit::Exit, problems};
+use iosdb::{exit::Exit, find_problems};
 use iosdb_client::driver::query_report;
 use iosdb_core::Nanos;
 use iosdb_server::{
@@ -46,7 +46,7 @@ pub fn flip_bits(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         for _ in 0..cluster.rng.random_range(1..4) {
             flipped_bits += usize::from(flip_one_bit(cluster, &data)?);
         }
-        found_problems = problems(&data)?;
+        found_problems = find_problems(&data)?;
         if !found_problems.is_empty() {
             break;
         }
@@ -85,7 +85,7 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     for segment in segments {
         let bytes = fs::read(&segment).map_err(|error| system_error("read a segment", error))?;
         fs::remove_file(&segment).map_err(|error| system_error("remove a segment", error))?;
-        if let Some(problem) = problems(&data)?.into_iter().next() {
+        if let Some(problem) = find_problems(&data)?.into_iter().next() {
             let name = segment.file_name().unwrap_or_default().to_string_lossy().into_owned();
             proof = Some(format!("n{id}, {name} removed: {problem}"));
             break;
@@ -115,7 +115,7 @@ pub fn zero_log_tail(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError
             write(&path, bytes)?;
             zeros += offsets.len();
         }
-        let problem = problems(&data)?.into_iter().next();
+        let problem = find_problems(&data)?.into_iter().next();
         restart_corrupted(cluster, id)?;
         if let Some(problem) = problem {
             return took_effect(format!("n{id}, {zeros} bytes zeroed: {problem}"));
@@ -127,7 +127,7 @@ pub fn zero_log_tail(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError
 /// Flips a bit in the snapshot or in a new record of a running member. Its scrubber must find and replace the file.
 pub fn bit_rot(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let victim = cluster.describe(id);
+    let victim = cluster.describe_member(id);
     let data = cluster.members.get(id).data.clone();
     let count_reports = |cluster: &TestCluster| cluster.members.get(id).log().matches("a file is damaged").count();
     let reports_before = count_reports(cluster);
@@ -180,8 +180,8 @@ fn changed_bytes(earlier: BTreeMap<PathBuf, Vec<u8>>) -> impl Iterator<Item = (P
 /// the original must keep running.
 pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let victim = cluster.describe(id);
-    let mut clone = cluster.deployment().on_spare_host(id);
+    let victim = cluster.describe_member(id);
+    let mut clone = cluster.deployment().member_on_spare_host(id);
     pause_member(cluster, id)?;
     // Wait briefly, because one of the member's threads may still be in a system call that renames a file.
     cluster.wait(Nanos::millis(100))?;
@@ -201,7 +201,8 @@ pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
 /// Starts a corrupted member and checks that it responds to a status request. If `ios fsck` finds corruption in the
 /// replicated log, the member must also report missing records in its process log.
 fn restart_corrupted(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
-    let is_log_corrupted = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
+    let is_log_corrupted =
+        find_problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
     cluster.start(id)?;
     cluster.require(RECOVERY_TIMEOUT, &format!("n{id} opens its damaged directory"), |cluster| {
         cluster.members.get_mut(id).exit_status().is_some() || cluster.members.get(id).status().is_some()

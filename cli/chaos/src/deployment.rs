@@ -2,13 +2,13 @@
 //! same `ios.toml`. The operator's commands run on the [router](crate::hosts), in the directory of the run.
 
 use crate::{
-    access::{APP_PASSWORD, APP_USER, GUEST, Secrets, TOKEN_USER},
+    access::{APP_PASSWORD, APP_USER, GUEST_CERTIFICATE_NAME, Secrets, TOKEN_USER},
     arguments::ChaosOptions,
     files::write,
     hosts::{Host, enter_router},
     outcome::{RunError, ensure, system_error, violation},
 };
-use iosdb::{options::variables, own_path};
+use iosdb::{options::ios_variable_names, own_path};
 use iosdb_harness::{LocalCluster, MemberProcess, describe_exit, relay::Relay};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -25,7 +25,7 @@ pub const CLIENT_PORT: u16 = 8080;
 /// The last byte of the spare host's address. Its connections bypass the relay, which identifies members by their
 /// hosts.
 const SPARE_HOST: u8 = 100;
-/// The environment variables for the files of [`Secrets::files`], in the same order.
+/// The environment variables for the files of [`Secrets::tls_files`], in the same order.
 const TLS_VARIABLES: [&str; 3] = ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"];
 /// The segments are so small that even a slow load fills them. The scrubber is fast enough to check each file before
 /// the file is removed.
@@ -100,7 +100,7 @@ impl Deployment {
 
     /// Issues the certificates of all clients with the authority in `directory`.
     pub fn issue_certificates(&self, directory: &str) -> Result<(), RunError> {
-        let mut users = self.member_users().chain(["backup", APP_USER, GUEST].map(String::from));
+        let mut users = self.member_users().chain(["backup", APP_USER, GUEST_CERTIFICATE_NAME].map(String::from));
         users.try_for_each(|user| self.ios(&format!("tls issue {user} --dir {directory}")).map(drop))
     }
 
@@ -131,7 +131,7 @@ impl Deployment {
     }
 
     /// A member that is not started yet, and whose directory does not exist.
-    pub fn on_spare_host(&self, id: u8) -> MemberProcess {
+    pub fn member_on_spare_host(&self, id: u8) -> MemberProcess {
         let host = self.hosts.last().expect("there is a spare host");
         let mut member = MemberProcess::new(&self.root.join("ios"), &self.root, id, (host.address, CLIENT_PORT).into());
         member.data = self.root.join("spare");
@@ -142,10 +142,10 @@ impl Deployment {
 
     /// Makes a member run on `host`, with the certificate of its own user.
     fn assign_host(&self, member: &mut MemberProcess, host: &Host) {
-        let files = TLS_VARIABLES.into_iter().zip(self.secrets.files(&format!("member-{}", member.id)));
+        let files = TLS_VARIABLES.into_iter().zip(self.secrets.tls_files(&format!("member-{}", member.id)));
         member.wrapper = vec!["env".into()];
         member.wrapper.extend(files.map(|(name, path)| format!("{name}={}", path.display()).into()));
-        member.wrapper.extend(host.wrapper());
+        member.wrapper.extend(host.command_prefix());
     }
 
     /// Runs `ios` as the user `root`, and returns its standard output. Any exit code except 0 is a violation.
@@ -176,8 +176,8 @@ impl Deployment {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "./ios"]).args(arguments.split(' '));
         // Remove the inherited variables of `ios`, because they are meant for another cluster.
-        variables().iter().for_each(|name| _ = command.env_remove(name));
-        command.envs(TLS_VARIABLES.into_iter().zip(self.secrets.files(user)));
+        ios_variable_names().iter().for_each(|name| _ = command.env_remove(name));
+        command.envs(TLS_VARIABLES.into_iter().zip(self.secrets.tls_files(user)));
         command.env("IOS_CONFIG", "ios.toml").current_dir(&self.root).process_group(0);
         command
     }

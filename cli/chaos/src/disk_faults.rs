@@ -141,8 +141,8 @@ impl Strace {
         let mut strace = Self { child, trace };
         // The member is under load, so strace soon sees system calls. If strace cannot attach, it exits.
         let has_exited_or_injected =
-            cluster.wait_until(RESPONSE_TIMEOUT, |_| strace.has_exited() || strace.injections() > 0)?;
-        if strace.injections() > 0 || !has_exited_or_injected {
+            cluster.wait_until(RESPONSE_TIMEOUT, |_| strace.has_exited() || strace.injection_count() > 0)?;
+        if strace.injection_count() > 0 || !has_exited_or_injected {
             return Ok(Ok(strace));
         }
         let errors = strace.child.stderr.take().and_then(|mut stderr| std::io::read_to_string(&mut stderr).ok());
@@ -155,7 +155,7 @@ impl Strace {
     }
 
     /// The number of system calls that failed or waited because of the fault.
-    fn injections(&self) -> usize {
+    fn injection_count(&self) -> usize {
         let trace = fs::read_to_string(&self.trace).unwrap_or_default();
         trace.lines().filter(|line| line.contains("(INJECTED)") || line.contains("(DELAYED)")).count()
     }
@@ -197,7 +197,7 @@ const TRANSIENT_ERROR_DURATION: (Nanos, Nanos) = (Nanos::millis(200), Nanos::mil
 /// restart. It must survive all other errors.
 pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let victim = cluster.describe(id);
+    let victim = cluster.describe_member(id);
     let (call, error, message) = *INJECTED_ERRORS.choose(&mut cluster.rng).expect("the list is not empty");
     let strace = match Strace::attach(cluster, id, call, &format!("error={error}"))? {
         Ok(strace) => strace,
@@ -205,7 +205,7 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     };
     let Some(message) = message else {
         cluster.wait_between(TRANSIENT_ERROR_DURATION.0, TRANSIENT_ERROR_DURATION.1)?;
-        let injections = strace.injections();
+        let injections = strace.injection_count();
         strace.detach();
         if let Some(status) = cluster.members.get_mut(id).exit_status() {
             return Err(RunError::Violation(format!(
@@ -225,7 +225,7 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     })?;
     let code = exit_status.and_then(|status| status.code());
     let last_line = cluster.members.get(id).last_log_line();
-    let injections = strace.injections();
+    let injections = strace.injection_count();
     strace.detach();
     if code != Some(Exit::Disk as i32) || !last_line.contains(message) {
         let expected_code = Exit::Disk as i32;
@@ -244,14 +244,14 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 /// Makes every sync of a member take [`SYNC_DELAY`] longer for a while.
 pub fn stuck_sync(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let victim = cluster.describe(id);
+    let victim = cluster.describe_member(id);
     let delay = format!("delay_enter={}", SYNC_DELAY.0 / 1000);
     let strace = match Strace::attach(cluster, id, "fdatasync", &delay)? {
         Ok(strace) => strace,
         Err(reason) => return skipped(reason),
     };
     cluster.wait_between(STUCK_DURATION.0, STUCK_DURATION.1)?;
-    let injections = strace.injections();
+    let injections = strace.injection_count();
     strace.detach();
     match injections {
         0 => no_effect(format!("{victim} did not sync")),

@@ -32,14 +32,14 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 /// A gRPC client that uses one member at a time, and moves to the next member after an error or many calls.
 pub struct FailoverClient {
     access: Access,
-    calls: u64,
+    call_count: u64,
     connection: Option<EtcdClient>,
     clock: Clock,
 }
 
 impl FailoverClient {
     pub fn new(access: Access) -> Self {
-        Self { access, calls: 0, connection: None, clock: Clock::default() }
+        Self { access, call_count: 0, connection: None, clock: Clock::default() }
     }
 
     /// Sends a request at most once, because etcd's protocol cannot detect a duplicate. The protocol also does not
@@ -52,8 +52,8 @@ impl FailoverClient {
         let Ok((header, responses)) = send(&mut connection, commands, is_serializable) else {
             return Outcome::Unknown;
         };
-        self.calls += 1;
-        self.connection = (!self.calls.is_multiple_of(CALLS_PER_MEMBER)).then_some(connection);
+        self.call_count += 1;
+        self.connection = (!self.call_count.is_multiple_of(CALLS_PER_MEMBER)).then_some(connection);
         let revision = to_change_count(header.unwrap_or_default().revision);
         let replies =
             commands.iter().zip(&responses).map(|(command, response)| to_command_reply(command, revision, response));
@@ -104,14 +104,14 @@ fn send(
             (response.header, vec![Response::ResponseTxn(response)])
         }
         _ => {
-            let transaction = TxnRequest { success: branch(requests), ..Default::default() };
+            let transaction = TxnRequest { success: to_txn_branch(requests), ..Default::default() };
             let response: TxnResponse = connection.call("/etcdserverpb.KV/Txn", &transaction)?;
             (response.header, response.responses.into_iter().filter_map(|operation| operation.response).collect())
         }
     })
 }
 
-fn branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
+fn to_txn_branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
     requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
 }
 
@@ -156,8 +156,8 @@ fn to_etcd_request(command: &StoreCommand, serializable: bool) -> Request {
                 target_union: Some(operand),
                 ..Default::default()
             };
-            let success = branch([put(key, value)]);
-            let failure = branch([exists(key)]);
+            let success = to_txn_branch([put(key, value)]);
+            let failure = to_txn_branch([exists(key)]);
             Request::RequestTxn(TxnRequest { compare: vec![compare], success, failure })
         }
         StoreCommand::Append { .. } => unreachable!("the store has no append operation, so the load draws none"),
@@ -171,7 +171,7 @@ fn to_command_reply(command: &StoreCommand, revision: u64, response: &Response) 
     let mismatch = || CommandReply::Error(format!("the response does not fit the request: {response:?}"));
     match (command, response) {
         (StoreCommand::Get { .. }, Response::ResponseRange(range)) => match range.kvs.first() {
-            Some(pair) => CommandReply::Value { value: Data(pair.value.clone()), metadata: Some(metadata(pair)) },
+            Some(pair) => CommandReply::Value { value: Data(pair.value.clone()), metadata: Some(to_metadata(pair)) },
             None => CommandReply::Missing,
         },
         (StoreCommand::Exists { .. }, Response::ResponseRange(range)) => {
@@ -179,7 +179,7 @@ fn to_command_reply(command: &StoreCommand, revision: u64, response: &Response) 
         }
         (StoreCommand::Count, Response::ResponseRange(range)) => CommandReply::Count(range.count.cast_unsigned()),
         (StoreCommand::List { .. }, Response::ResponseRange(range)) => {
-            let pair = |pair: &KeyValue| (Data(pair.key.clone()), Data(pair.value.clone()), Some(metadata(pair)));
+            let pair = |pair: &KeyValue| (Data(pair.key.clone()), Data(pair.value.clone()), Some(to_metadata(pair)));
             CommandReply::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
         }
         (StoreCommand::Put { .. }, Response::ResponsePut(_)) => CommandReply::Written { modified: Some(revision) },
@@ -197,7 +197,7 @@ fn to_command_reply(command: &StoreCommand, revision: u64, response: &Response) 
     }
 }
 
-fn metadata(pair: &KeyValue) -> Metadata {
+fn to_metadata(pair: &KeyValue) -> Metadata {
     let created = to_change_count(pair.create_revision);
     let modified = to_change_count(pair.mod_revision);
     Metadata { created, modified, version: pair.version.cast_unsigned() }

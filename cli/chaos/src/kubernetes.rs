@@ -35,15 +35,15 @@ const REQUEST_TIMEOUT: Nanos = Nanos::secs(60);
 const COMPACTIONS_PER_RUN: u64 = 24;
 
 /// A directory below [`KUBERNETES_PREFIX`], and the size of a value as kube-apiserver 1.34 writes it.
-type Kind = (&'static str, usize);
-const HEARTBEAT: Kind = ("leases/kube-node-lease", 567);
-const NODE: Kind = ("minions", 5115);
-const POD: Kind = ("pods", 3674);
-const EVENT: Kind = ("events", 554);
+type ObjectKind = (&'static str, usize);
+const HEARTBEAT: ObjectKind = ("leases/kube-node-lease", 567);
+const NODE: ObjectKind = ("minions", 5115);
+const POD: ObjectKind = ("pods", 3674);
+const EVENT: ObjectKind = ("events", 554);
 
 /// The running clients.
 #[derive(Debug)]
-pub struct Kubernetes {
+pub struct KubernetesClients {
     threads: Vec<JoinHandle<Result<(), String>>>,
     /// Dropping the senders stops the clients.
     stop_senders: Vec<Sender<()>>,
@@ -51,7 +51,7 @@ pub struct Kubernetes {
     pub latencies: Receiver<Nanos>,
 }
 
-impl Kubernetes {
+impl KubernetesClients {
     pub fn start(access: &Access, length: Nanos, seed: u64) -> Result<Self, CommandError> {
         let (latency_sender, latencies) = channel();
         let mut threads = Vec::new();
@@ -62,7 +62,7 @@ impl Kubernetes {
             let mut access = access.for_client(number);
             let latencies = latency_sender.clone();
             // API servers authenticate with certificates, not with passwords.
-            access.logs_in = false;
+            access.sends_password = false;
             let work = move || {
                 let server = ApiServer {
                     client: FailoverClient::new(access),
@@ -160,7 +160,7 @@ impl ApiServer {
             }
             let revision = self.call(EtcdClient::revision)?;
             let mut from = Bytes::from(KUBERNETES_PREFIX);
-            while let (page, true) = self.call(|member| member.page(&from, revision))? {
+            while let (page, true) = self.call(|member| member.read_page(&from, revision))? {
                 from = [&page.last().ok_or("a page is empty, but more follow")?.key, &b"\0"[..]].concat().into();
             }
             if iteration % 5 == 0
@@ -176,7 +176,7 @@ impl ApiServer {
         Ok(())
     }
 
-    fn new_object(&mut self, (directory, size): Kind) -> Object {
+    fn new_object(&mut self, (directory, size): ObjectKind) -> Object {
         let name = format!("{directory}/{:032x}", self.rng.random::<u128>());
         Object { key: [KUBERNETES_PREFIX, name.as_bytes()].concat().into(), size, revision: 0 }
     }
@@ -226,7 +226,7 @@ impl ApiServer {
             Some(Response::ResponseRange(found))
                 if attempts > 1 && found.kvs.first().map(|pair| &pair.value) == value.as_ref() =>
             {
-                revision_in(found)
+                revision_of_response(found)
             }
             _ => {
                 return Err(format!(
@@ -263,12 +263,12 @@ impl ApiServer {
     }
 }
 
-fn revision_in(response: &RangeResponse) -> i64 {
+fn revision_of_response(response: &RangeResponse) -> i64 {
     response.kvs.first().map_or(0, |pair| pair.mod_revision)
 }
 
 fn check_revision(Object { key, revision, .. }: &Object, found: &RangeResponse) -> Result<(), String> {
-    match revision_in(found) {
+    match revision_of_response(found) {
         found if found == *revision => Ok(()),
         found => Err(format!("{} was written at revision {revision}, but has {found}", key.escape_ascii())),
     }

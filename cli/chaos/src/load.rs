@@ -9,7 +9,7 @@ use crate::{
     arguments::ChaosOptions,
     etcd_client::FailoverClient,
     gaps::Gaps,
-    kubernetes::Kubernetes,
+    kubernetes::KubernetesClients,
     lock_rules::{LockAndLeaseRecords, WatchedChanges, changes_outside_history},
     locks::LockAndLeaseClients,
     watchers::Watchers,
@@ -97,7 +97,7 @@ pub struct Load {
     /// The clients that take locks and leases, and those that watch. `None` after [`Load::finish`].
     extra_clients: Option<(LockAndLeaseClients, Watchers)>,
     /// The clients that emulate Kubernetes. They run only in a soak.
-    pub kubernetes: Option<Kubernetes>,
+    pub kubernetes: Option<KubernetesClients>,
 }
 
 /// The result of one client.
@@ -146,13 +146,17 @@ impl Load {
             let access = access.for_client(number as usize);
             // A gRPC client cannot move between threads, so each thread creates its own worker.
             let spawned = std::thread::Builder::new().name(format!("client-{number}")).spawn(move || {
-                Worker::new(number, clients, access, seed, shared)?.work(interval, operations_max, &stop_signal)
+                Worker::new(number, clients, access, seed, shared)?.run_until_stopped(
+                    interval,
+                    operations_max,
+                    &stop_signal,
+                )
             });
             threads.push(spawned.map_err(|error| CommandError::system("start a thread", error))?);
         }
         let extra_clients =
             (LockAndLeaseClients::start(access, chaos.pace, seed)?, Watchers::start(access, Revision(start.0 + 1))?);
-        let kubernetes = chaos.soak.then(|| Kubernetes::start(access, chaos.length, seed)).transpose()?;
+        let kubernetes = chaos.soak.then(|| KubernetesClients::start(access, chaos.length, seed)).transpose()?;
         Ok(Self { start, shared, threads, stop_senders, extra_clients: Some(extra_clients), kubernetes })
     }
 
@@ -170,7 +174,7 @@ impl Load {
     pub fn has_exited(&self) -> bool {
         let has_extra_client_ended = self.extra_clients.as_ref().is_some_and(|(clients, _)| clients.has_exited());
         has_extra_client_ended
-            || self.kubernetes.as_ref().is_some_and(Kubernetes::has_exited)
+            || self.kubernetes.as_ref().is_some_and(KubernetesClients::has_exited)
             || self.threads.iter().any(JoinHandle::is_finished)
     }
 
@@ -197,7 +201,7 @@ impl Load {
         }
         let (lock_and_lease_clients, watchers) = self.extra_clients.take().expect("the load finishes once");
         let locks_and_leases = lock_and_lease_clients.finish(is_aborted);
-        let kubernetes = self.kubernetes.take().map_or(Ok(()), Kubernetes::finish);
+        let kubernetes = self.kubernetes.take().map_or(Ok(()), KubernetesClients::finish);
         let watched = watchers.finish(&write_once_keys, is_aborted);
         let left_out =
             watched.as_ref().map(|seen| changes_outside_history(self.start, &seen.changes)).unwrap_or_default();
@@ -286,7 +290,7 @@ impl Worker {
         })
     }
 
-    fn work(
+    fn run_until_stopped(
         mut self,
         interval: Nanos,
         operations_max: u64,

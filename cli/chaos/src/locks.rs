@@ -44,7 +44,7 @@ struct LockOrLeaseClient {
     number: usize,
     store: Store,
     /// Interval between checks that the lock is still held. The pauses between locks and leases grow with it.
-    pace: Nanos,
+    check_interval: Nanos,
     rng: ChaCha8Rng,
     clock: Clock,
     /// Never receives a message. The channel is closed to stop the client.
@@ -64,7 +64,7 @@ impl LockAndLeaseClients {
             let client = LockOrLeaseClient {
                 number,
                 store,
-                pace,
+                check_interval: pace,
                 rng,
                 clock: Clock::default(),
                 stop_signal,
@@ -143,7 +143,7 @@ impl LockOrLeaseClient {
 
     fn use_lock(mut self) -> Result<LockAndLeaseRecords, StoreError> {
         let name = LOCK_PREFIX.strip_suffix(b"/").expect("the prefix ends with a slash");
-        while self.sleep_between(Nanos::ZERO, self.pace.times(12)) {
+        while self.sleep_between(Nanos::ZERO, self.check_interval.times(12)) {
             let ttl = Nanos::millis(self.rng.random_range(500..3000));
             let lock = match self.store.lock(name).ttl(ttl.into()).wait_timeout(LOCK_TIMEOUT.into()).acquire() {
                 Ok(lock) => lock,
@@ -157,7 +157,7 @@ impl LockOrLeaseClient {
             } else {
                 drop(lock)
             }
-            self.write_late(&fence)?;
+            self.send_late_fenced_write(&fence)?;
         }
         self.store.close();
         Ok(self.records)
@@ -182,7 +182,7 @@ impl LockOrLeaseClient {
                 let token = lock.token().to_string();
                 let put = Operation::put(FENCED_KEY, token.as_bytes());
                 ignore_transient(self.store.commit(&Transaction::new().when(lock.condition()).then(put)))?;
-            } else if !self.sleep_between(self.pace, self.pace) {
+            } else if !self.sleep_between(self.check_interval, self.check_interval) {
                 break;
             }
         }
@@ -191,7 +191,7 @@ impl LockOrLeaseClient {
     }
 
     /// Sends a fenced write after the lock was released, as if it had been delayed.
-    fn write_late(&mut self, fence: &Fence) -> Result<(), StoreError> {
+    fn send_late_fenced_write(&mut self, fence: &Fence) -> Result<(), StoreError> {
         self.sleep_between(Nanos::ZERO, Nanos::millis(200));
         let token = fence.token.to_string();
         let put = Operation::put(FENCED_KEY, token.as_bytes());
@@ -202,7 +202,7 @@ impl LockOrLeaseClient {
 
     fn use_leases(mut self) -> Result<LockAndLeaseRecords, StoreError> {
         let mut lease_number = 0;
-        while self.sleep_between(Nanos::ZERO, self.pace.times(36)) {
+        while self.sleep_between(Nanos::ZERO, self.check_interval.times(36)) {
             lease_number += 1;
             let ttl = Nanos::millis(self.rng.random_range(300..2000));
             let grant_sent_at = self.clock.now();

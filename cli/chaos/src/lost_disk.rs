@@ -44,7 +44,7 @@ fn lose_and_replace(
     replace: fn(&mut TestCluster, u8) -> Result<(), RunError>,
 ) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let victim = cluster.describe(id);
+    let victim = cluster.describe_member(id);
     let old_directory = await_voter(cluster, id, None)?;
     kill_member(cluster, id)?;
     remove_directory(&cluster.members.get(id).data)?;

@@ -121,7 +121,7 @@ fn main() -> ExitCode {
     let exit =
         run(Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())).unwrap_or_else(|error| {
             if !error.message.is_empty() {
-                output::notice(format_args!("ios-chaos: {error}"));
+                output::print_notice(format_args!("ios-chaos: {error}"));
             }
             error.exit
         });
@@ -134,7 +134,7 @@ fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit
         global.output = Some(Format::Json);
     }
     if cfg!(debug_assertions) && command.is_some() {
-        output::notice(iosdb::UNOPTIMISED_WARNING);
+        output::print_notice(iosdb::UNOPTIMISED_WARNING);
     }
     match command {
         None => run::run(&global, &chaos.with_possible_faults()?),

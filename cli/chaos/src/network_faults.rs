@@ -10,7 +10,7 @@ use iosdb_harness::relay::{Delivery, LinkConditions};
 use rand::{Rng, seq::SliceRandom};
 
 /// Shortest and longest duration of a network fault.
-const DURATION: (Nanos, Nanos) = (Nanos::millis(500), Nanos::millis(4000));
+const FAULT_DURATION: (Nanos, Nanos) = (Nanos::millis(500), Nanos::millis(4000));
 /// Shortest and longest duration of `stall`. It stays short because the whole cluster is unavailable meanwhile.
 const STALL_DURATION: (Nanos, Nanos) = (Nanos::millis(200), Nanos::millis(1500));
 /// The bandwidth of a narrow link, in bytes per second. The workload needs more than this.
@@ -25,8 +25,8 @@ pub fn partition(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         .iter()
         .flat_map(|first| second_group.iter().flat_map(|second| [(*first, *second), (*second, *first)]))
         .collect();
-    let first_group = names(first_group);
-    let second_group = names(second_group);
+    let first_group = member_names(first_group);
+    let second_group = member_names(second_group);
     cut_links(cluster, cut, &format!("between {first_group} and {second_group}"))
 }
 
@@ -36,7 +36,7 @@ pub fn one_way(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let others = cluster.members.ids().filter(|other| *other != id);
     let is_outbound = cluster.rng.random_bool(0.5);
     let cut = others.map(|other| if is_outbound { (id, other) } else { (other, id) }).collect();
-    let victim = cluster.describe(id);
+    let victim = cluster.describe_member(id);
     cut_links(cluster, cut, &if is_outbound { format!("from {victim}") } else { format!("to {victim}") })
 }
 
@@ -47,7 +47,7 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, description: &str) -
     let before = cluster.relay.stats();
     cut.iter()
         .for_each(|(from, to)| cluster.relay.set(*from, *to, LinkConditions { delivery, ..LinkConditions::default() }));
-    let duration = cluster.wait_between(DURATION.0, DURATION.1);
+    let duration = cluster.wait_between(FAULT_DURATION.0, FAULT_DURATION.1);
     cluster.relay.heal();
     let duration = duration?;
     let after = cluster.relay.stats();
@@ -79,7 +79,7 @@ pub fn stall(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 pub fn slow_network(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let before = cluster.relay.stats().delayed_chunks;
     slow_all_links(cluster);
-    let duration = cluster.wait_between(DURATION.0, DURATION.1);
+    let duration = cluster.wait_between(FAULT_DURATION.0, FAULT_DURATION.1);
     cluster.relay.heal();
     let duration = duration?;
     let chunks = cluster.relay.stats().delayed_chunks - before;
@@ -125,7 +125,7 @@ pub fn reset(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     }
 }
 
-fn names(ids: &[u8]) -> String {
+fn member_names(ids: &[u8]) -> String {
     let mut ids: Vec<String> = ids.iter().map(|id| format!("n{id}")).collect();
     ids.sort();
     ids.join("+")

@@ -160,19 +160,19 @@ pub struct Plan {
     faults: Vec<Fault>,
     remaining_in_cycle: Vec<Fault>,
     /// The number of cycles that may still begin; `None` for no limit.
-    cycles: Option<u32>,
+    remaining_cycles: Option<u32>,
 }
 
 impl Plan {
     /// A plan with the given number of cycles, or an endless plan if `cycles` is `None`.
     pub fn new(faults: &Faults, cycles: Option<u32>) -> Self {
-        Self { faults: faults.0.clone(), remaining_in_cycle: Vec::new(), cycles }
+        Self { faults: faults.0.clone(), remaining_in_cycle: Vec::new(), remaining_cycles: cycles }
     }
 
     /// The next fault; `None` after the last cycle.
     pub fn next(&mut self, rng: &mut ChaCha8Rng) -> Option<Fault> {
         if self.remaining_in_cycle.is_empty() {
-            if let Some(cycles) = &mut self.cycles {
+            if let Some(cycles) = &mut self.remaining_cycles {
                 *cycles = cycles.checked_sub(1)?;
             }
             self.remaining_in_cycle = self.faults.clone();

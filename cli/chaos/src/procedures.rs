@@ -28,7 +28,7 @@ pub fn rolling_restart(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     took_effect("each member stopped with exit code 0, and was healthy before the next")
 }
 
-pub fn transfer(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+pub fn transfer_leadership(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let from = cluster.retry(|cluster| cluster.members.leader().ok_or_else(|| violation("there is no leader")))?;
     let count = cluster.members.ids().end;
     let to = (from + cluster.rng.random_range(1..count)) % count;
@@ -44,8 +44,8 @@ pub fn transfer(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let old = cluster.pick_member();
     let new = cluster.members.ids().end;
-    let victim = cluster.describe(old);
-    let mut spare = cluster.deployment().on_spare_host(new);
+    let victim = cluster.describe_member(old);
+    let mut spare = cluster.deployment().member_on_spare_host(new);
     let join = ["--join", &cluster.members.get(u8::from(old == 0)).client.to_string()];
 
     cluster.deployment().configure(new + 1)?;
@@ -138,7 +138,7 @@ pub fn change_password(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     let mut connections = Vec::new();
     for id in cluster.members.ids() {
         let mut access = cluster.access.for_client(id.into());
-        access.logs_in = true;
+        access.sends_password = true;
         connections.push(cluster.retry(|_| access.etcd().map_err(violation))?);
     }
     let old = cluster.deployment().secrets.password();
@@ -153,11 +153,11 @@ pub fn change_password(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     took_effect("every member refuses the old password and its token, and accepts the new one")
 }
 
-pub fn doctor(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+pub fn check_doctor(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.retry(|cluster| cluster.ios("doctor --security"))?;
     let id = cluster.pick_member();
     kill_member(cluster, id)?;
-    let diagnostic = cluster.retry(|cluster| match &diagnostics(cluster)?[..] {
+    let diagnostic = cluster.retry(|cluster| match &doctor_diagnostics(cluster)?[..] {
         [diagnostic] if diagnostic["name"] == "member-down" && diagnostic["node"] == id => {
             Ok(diagnostic["what"].to_string())
         }
@@ -169,13 +169,13 @@ pub fn doctor(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 pub fn await_no_diagnostics(cluster: &mut TestCluster) -> Result<(), RunError> {
     cluster.retry(|cluster| {
-        let diagnostics = diagnostics(cluster)?;
+        let diagnostics = doctor_diagnostics(cluster)?;
         ensure(diagnostics.is_empty(), format!("after a recovery, `ios doctor` reports {}", Value::from(diagnostics)))
     })
 }
 
 /// What `ios doctor` reports, without [`LASTING_DIAGNOSTICS`].
-pub fn diagnostics(cluster: &mut TestCluster) -> Result<Vec<Value>, RunError> {
+pub fn doctor_diagnostics(cluster: &mut TestCluster) -> Result<Vec<Value>, RunError> {
     let output = cluster.deployment().run("doctor -o json --timeout 5s", "")?;
     let mut diagnostics: Vec<Value> = serde_json::from_slice(&output.stdout)
         .map_err(|_| violation(format!("`ios doctor` has failed: {}", String::from_utf8_lossy(&output.stderr))))?;

@@ -12,12 +12,12 @@ const SIGKILL: i32 = 9;
 /// Shortest and longest time between a process's exit and its restart.
 const DOWNTIME: (Nanos, Nanos) = (Nanos::millis(100), Nanos::millis(2500));
 /// Shortest and longest pause: from less than one election timeout to several.
-const PAUSE: (Nanos, Nanos) = (Nanos::millis(300), Nanos::millis(3000));
+const PAUSE_DURATION: (Nanos, Nanos) = (Nanos::millis(300), Nanos::millis(3000));
 
 /// Kills one member and restarts it.
 pub fn kill(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let victim = cluster.describe(id);
+    let victim = cluster.describe_member(id);
     kill_member(cluster, id)?;
     let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
     cluster.start(id)?;
@@ -43,9 +43,9 @@ pub fn kill_member(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
 /// Pauses one member with SIGSTOP, and later resumes it.
 pub fn pause(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let victim = cluster.describe(id);
+    let victim = cluster.describe_member(id);
     pause_member(cluster, id)?;
-    let paused = cluster.wait_between(PAUSE.0, PAUSE.1);
+    let paused = cluster.wait_between(PAUSE_DURATION.0, PAUSE_DURATION.1);
     cluster.signal(id, Signal::CONT)?;
     took_effect(format!("{victim} was paused for {}", paused?))
 }
@@ -66,7 +66,7 @@ fn process_state(cluster: &TestCluster, id: u8) -> Option<char> {
 /// Stops one member gracefully and restarts it.
 pub fn stop(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let victim = cluster.describe(id);
+    let victim = cluster.describe_member(id);
     cluster.stop(id)?;
     let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
     cluster.start(id)?;

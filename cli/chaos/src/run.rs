@@ -13,13 +13,13 @@ use crate::{
     plan::{Fault, Plan},
     procedures, process_faults,
     report::{FaultRecord, Report, RunVerdict, check_history, format_seconds},
-    soak::{FAULTS_PER_RUN, Recorder},
+    soak::{FAULTS_PER_RUN, ResourceRecorder},
     test_cluster::TestCluster,
 };
 use iosdb::{
     exit::{CommandError, Exit},
     options::Global,
-    output::notice,
+    output::print_notice,
     temp_dir,
 };
 use iosdb_core::{Nanos, Revision, Time};
@@ -52,8 +52,8 @@ segment_records = 1024
 /// Runs `ios-chaos` and prints its report. The exit code is [`Exit::Error`] unless all checks succeeded.
 pub fn run(global: &Global, chaos: &ChaosOptions) -> Result<Exit, CommandError> {
     let seed = chaos.seed.unwrap_or_else(|| ChaCha8Rng::seed_from_u64(unix_ns()).random_range(0..1_000_000));
-    let root = make_root(chaos)?;
-    notice(format_args!("chaos with seed {seed}, {} members, in {}", chaos.nodes, root.display()));
+    let root = create_run_directory(chaos)?;
+    print_notice(format_args!("chaos with seed {seed}, {} members, in {}", chaos.nodes, root.display()));
     let mut cluster = match set_up(chaos, seed, &root) {
         Ok(cluster) => cluster,
         Err(RunError::Failed(error)) => return Err(error),
@@ -65,9 +65,9 @@ pub fn run(global: &Global, chaos: &ChaosOptions) -> Result<Exit, CommandError> 
     let began_at = cluster.now();
     let mut injections = Vec::new();
     let injection_result = inject_faults(chaos, &mut cluster, &mut injections);
-    let report = evaluate(chaos, seed, cluster, began_at, injections, injection_result)?;
+    let report = finish_and_report(chaos, seed, cluster, began_at, injections, injection_result)?;
     report.print(global)?;
-    if report.saved_in.is_none() {
+    if report.saved_directory.is_none() {
         fs::remove_dir_all(&root)
             .map_err(|error| CommandError::system(&format!("remove {}", root.display()), error))?;
     }
@@ -75,7 +75,7 @@ pub fn run(global: &Global, chaos: &ChaosOptions) -> Result<Exit, CommandError> 
 }
 
 /// Creates the directory for data, logs and the history. An existing one must be empty.
-fn make_root(chaos: &ChaosOptions) -> Result<PathBuf, CommandError> {
+fn create_run_directory(chaos: &ChaosOptions) -> Result<PathBuf, CommandError> {
     let Some(root) = &chaos.dir else { return temp_dir::create(&std::env::temp_dir(), "ios-chaos") };
     let directory_error = |error| CommandError::system(&format!("use {}", root.display()), error);
     fs::create_dir_all(root).map_err(directory_error)?;
@@ -118,7 +118,7 @@ fn inject_faults(
     while chaos.cycles.is_some() || cluster.now() < started_at + chaos.length {
         let Some(fault) = plan.next(&mut cluster.rng) else { break };
         let began_at = cluster.now();
-        notice(format_args!("{:>8}  {fault}", format_seconds(began_at.since(started_at))));
+        print_notice(format_args!("{:>8}  {fault}", format_seconds(began_at.since(started_at))));
         let outcome = inject(fault, cluster)?;
         cluster.relay.heal();
         cluster.heal_at = Time::NEVER;
@@ -133,7 +133,7 @@ fn inject_faults(
             FaultOutcome::NoEffect(reason) => format!("without effect: {reason}"),
             FaultOutcome::Skipped(reason) => format!("skipped: {reason}"),
         };
-        notice(format_args!("{:>8}  {fault:13} {outcome_text}", format_seconds(recovered_at.since(started_at))));
+        print_notice(format_args!("{:>8}  {fault:13} {outcome_text}", format_seconds(recovered_at.since(started_at))));
         injections.push(FaultRecord { fault, began_at, recovered_at, outcome });
         if chaos.soak {
             cluster.wait((began_at + Nanos(chaos.length.0 / FAULTS_PER_RUN)).since(recovered_at))?;
@@ -176,7 +176,7 @@ fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunEr
         Fault::WrongDate => clock_faults::wrong_date(cluster),
         Fault::KillArchiver => backups::kill_archiver(cluster),
         Fault::RollingRestart => procedures::rolling_restart(cluster),
-        Fault::Transfer => procedures::transfer(cluster),
+        Fault::Transfer => procedures::transfer_leadership(cluster),
         Fault::ReplaceDisk => lost_disk::replace_disk(cluster),
         Fault::ChangeMembers => procedures::change_members(cluster),
         Fault::RenewCertificates => procedures::renew_certificates(cluster),
@@ -184,12 +184,12 @@ fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunEr
         Fault::ChangePassword => procedures::change_password(cluster),
         Fault::RestoreBackup => backups::restore_backup(cluster),
         Fault::RestoreArchive => backups::restore_archive(cluster),
-        Fault::Doctor => procedures::doctor(cluster),
+        Fault::Doctor => procedures::check_doctor(cluster),
     }
 }
 
 /// Stops the load, checks the history and the members, and returns the report.
-fn evaluate(
+fn finish_and_report(
     chaos: &ChaosOptions,
     seed: u64,
     mut cluster: TestCluster,
@@ -242,15 +242,15 @@ fn evaluate(
         linearizability,
         soak,
         verdict,
-        saved_in: chaos.dir.is_some().then(|| root.clone()),
+        saved_directory: chaos.dir.is_some().then(|| root.clone()),
     };
     if report.verdict == RunVerdict::Ok && chaos.require_all && !report.ineffective_faults().is_empty() {
         report.verdict = RunVerdict::Incomplete(report.ineffective_faults().join("; "));
     }
     if matches!(report.verdict, RunVerdict::Violation(_)) {
-        report.saved_in = Some(root.clone());
+        report.saved_directory = Some(root.clone());
     }
-    if report.saved_in.is_some() {
+    if report.saved_directory.is_some() {
         for (restores, load) in loads().enumerate() {
             let path =
                 root.join(if restores == 0 { "history.jsonl".into() } else { format!("history-{restores}.jsonl") });
@@ -267,7 +267,7 @@ fn check_client_history(observations: &Observations) -> Result<String, String> {
     if let Err(reason) = &observations.watched {
         return Ok(format!("not checked: {reason}"));
     }
-    notice(format_args!("checking {} operations", observations.history.operations().len()));
+    print_notice(format_args!("checking {} operations", observations.history.operations().len()));
     check_history(&observations.history)
 }
 
@@ -280,7 +280,7 @@ fn check_all_and_stop(cluster: &mut TestCluster, injections: &[FaultRecord]) -> 
     }
     cluster.await_agreement()?;
     cluster.members.ids().try_for_each(|id| cluster.stop(id))?;
-    cluster.recorder.iter().try_for_each(Recorder::check_growth)
+    cluster.recorder.iter().try_for_each(ResourceRecorder::check_growth)
 }
 
 /// Checks that no acknowledged write is lost, and that watches, locks and leases have kept their guarantees.

@@ -5,7 +5,7 @@ use crate::{access::Access, members, slow_disk::SlowDisks};
 use iosdb::{
     TempDir,
     exit::{CommandError, Exit},
-    output::line,
+    output::print_line,
 };
 use iosdb_core::Nanos;
 use iosdb_gateway::messages::etcdserverpb::{PutRequest, PutResponse};
@@ -24,14 +24,14 @@ pub fn run() -> Result<Exit, CommandError> {
     let cases = [(3, 2, 0), (5, 2, 0), (3, 0, 5), (5, 0, 5)];
     std::thread::scope(|scope| {
         let runs = cases.map(|(nodes, round_trip, sync)| {
-            scope.spawn(move || check(nodes, Nanos::secs(round_trip), Nanos::secs(sync)))
+            scope.spawn(move || check_case(nodes, Nanos::secs(round_trip), Nanos::secs(sync)))
         });
         runs.into_iter().try_for_each(|run| run.join().expect("a check does not panic"))
     })?;
     Ok(Exit::Ok)
 }
 
-fn check(nodes: u8, round_trip: Nanos, sync: Nanos) -> Result<(), CommandError> {
+fn check_case(nodes: u8, round_trip: Nanos, sync: Nanos) -> Result<(), CommandError> {
     let name = |step| format!("{nodes} members, round trips of {round_trip}, syncs of {sync}: {step}");
     // A step also has a minimum duration, because a faster step would show that the delay has no effect.
     let allowed = round_trip + sync..=SLOW_STEP_MAX;
@@ -42,31 +42,31 @@ fn check(nodes: u8, round_trip: Nanos, sync: Nanos) -> Result<(), CommandError> 
     relay.delay(Nanos(round_trip.0 / 2));
     disks.delay_syncs(sync)?;
     members.ids().try_for_each(|id| members.get_mut(id).start(&[], &disks.environment(id)))?;
-    let leader = timed(&name("start"), &allowed, || members.await_leader(SLOW_STEP_MAX))?;
+    let leader = run_timed_step(&name("start"), &allowed, || members.await_leader(SLOW_STEP_MAX))?;
     for id in [leader, (leader + 1) % nodes] {
         let access = access_to(&members, id);
         let store = access.store(SLOW_STEP_MAX)?;
-        timed(&name("write"), &allowed, || store.put("key", ""))?;
-        timed(&name("write of etcd"), &allowed, || -> Result<PutResponse, _> {
+        run_timed_step(&name("write"), &allowed, || store.put("key", ""))?;
+        run_timed_step(&name("write of etcd"), &allowed, || -> Result<PutResponse, _> {
             let mut connection = access.etcd()?;
             connection.set_timeout(SLOW_STEP_MAX);
             connection.call("/etcdserverpb.KV/Put", &PutRequest { key: "key".into(), ..Default::default() })
         })?;
     }
-    fail_over(&name("failover"), &allowed, &mut members)?;
+    check_failover(&name("failover"), &allowed, &mut members)?;
     relay.heal();
     disks.delay_syncs(Nanos::ZERO)?;
     #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
     std::thread::sleep(Duration::from_secs(60));
-    fail_over(&name("failover after a quick minute"), &(Nanos::ZERO..=FAST_FAILOVER_MAX), &mut members)
+    check_failover(&name("failover after a quick minute"), &(Nanos::ZERO..=FAST_FAILOVER_MAX), &mut members)
 }
 
 /// Pauses the leader until a write succeeds. Its connections stay open, so only a timeout reveals the failure.
-fn fail_over(name: &str, allowed: &RangeInclusive<Nanos>, members: &mut LocalCluster) -> Result<(), CommandError> {
+fn check_failover(name: &str, allowed: &RangeInclusive<Nanos>, members: &mut LocalCluster) -> Result<(), CommandError> {
     let leader = members.await_leader(*allowed.end())?;
     let store = access_to(members, (leader + 1) % members.ids().end).store(SLOW_STEP_MAX)?;
     members.get(leader).signal(Signal::STOP)?;
-    timed(name, allowed, || store.put("key", ""))?;
+    run_timed_step(name, allowed, || store.put("key", ""))?;
     Ok(members.get(leader).signal(Signal::CONT)?)
 }
 
@@ -75,7 +75,7 @@ fn access_to(members: &LocalCluster, id: u8) -> Access {
 }
 
 /// Runs `step` and prints its duration. Fails if the step fails, or if its duration is outside `allowed`.
-fn timed<T, E: Display>(
+fn run_timed_step<T, E: Display>(
     name: &str,
     allowed: &RangeInclusive<Nanos>,
     step: impl FnOnce() -> Result<T, E>,
@@ -83,10 +83,10 @@ fn timed<T, E: Display>(
     let mut clock = Clock::default();
     let started = clock.now();
     let result = step();
-    let took = clock.now().since(started);
-    line(format!("{name}: {:.1?}", Duration::from(took)))?;
+    let elapsed = clock.now().since(started);
+    print_line(format!("{name}: {:.1?}", Duration::from(elapsed)))?;
     let reason = match result {
-        Ok(value) if allowed.contains(&took) => return Ok(value),
+        Ok(value) if allowed.contains(&elapsed) => return Ok(value),
         Ok(_) => format!("it must take from {} to {}", allowed.start(), allowed.end()),
         Err(error) => error.to_string(),
     };

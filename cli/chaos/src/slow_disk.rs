@@ -18,7 +18,7 @@ use std::{
     process::Command,
 };
 
-const SOURCE: &str = include_str!("slow_disk.c");
+const LIBRARY_SOURCE: &str = include_str!("slow_disk.c");
 
 /// One disk for each member, initially unthrottled.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl SlowDisks {
         let write_error = |error| format!("cannot write to {}: {error}", root.display());
         let source = root.join("slow_disk.c");
         let library = root.join("slow_disk.so");
-        fs::write(&source, SOURCE).map_err(write_error)?;
+        fs::write(&source, LIBRARY_SOURCE).map_err(write_error)?;
         let mut cc = Command::new("cc");
         cc.args(["-shared", "-fPIC", "-O2", "-pthread", "-o"]).arg(&library).arg(&source).arg("-ldl");
         let output = cc.output().map_err(|error| {
@@ -66,15 +66,15 @@ impl SlowDisks {
     /// Sets the throughput of each disk; `None` for no limit.
     pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), CommandError> {
         // The limit is the first number in the control file.
-        self.set(0, bytes_per_second.unwrap_or(0))
+        self.write_control_value(0, bytes_per_second.unwrap_or(0))
     }
 
     pub fn delay_syncs(&self, delay: Nanos) -> Result<(), CommandError> {
         // The delay is the third number in the control file.
-        self.set(16, delay.0)
+        self.write_control_value(16, delay.0)
     }
 
-    fn set(&self, offset: u64, value: u64) -> Result<(), CommandError> {
+    fn write_control_value(&self, offset: u64, value: u64) -> Result<(), CommandError> {
         let written =
             self.control_files.iter().try_for_each(|(_, file)| file.write_all_at(&value.to_ne_bytes(), offset));
         written.map_err(|error| CommandError::system("limit a disk", error))

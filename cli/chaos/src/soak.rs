@@ -1,4 +1,4 @@
-//! A soak: hours of load with few faults, to find resources that grow over time. Member [`SURVIVOR`] is never
+//! A soak: hours of load with few faults, to find resources that grow over time. Member [`SURVIVING_MEMBER`] is never
 //! restarted.
 //!
 //! The amount of data is nearly steady after the first quarter of the run. So a member must not use much more of a
@@ -8,14 +8,14 @@ use crate::{
     files::{directory_size, list_directory},
     outcome::{RunError, ensure},
 };
-use iosdb::{exit::CommandError, output::columns};
+use iosdb::{exit::CommandError, output::format_table};
 use iosdb_core::{Nanos, Time};
 use iosdb_harness::{LocalCluster, MemberProcess};
 use plotters::prelude::*;
 use serde_json::{Map, Value, json};
 use std::{error::Error, fs, path::Path, sync::mpsc::Receiver};
 
-pub const SURVIVOR: u8 = 0;
+pub const SURVIVING_MEMBER: u8 = 0;
 /// The number of faults in a soak. They are spread evenly over its duration.
 pub const FAULTS_PER_RUN: u64 = 120;
 const SAMPLES_PER_RUN: u64 = 720;
@@ -27,7 +27,7 @@ const GROWTH_MAX: f64 = 1.25;
 const RESOURCES: [&str; 4] = ["memory (RSS), MiB", "file descriptors", "threads", "data directory, MiB"];
 /// Absolute growth that is allowed in addition, for each of [`RESOURCES`]. A leader has more client connections, and
 /// thus more file descriptors, than a follower.
-const ALLOWANCES: [f64; RESOURCES.len()] = [0.0, 20.0, 0.0, 0.0];
+const GROWTH_ALLOWANCES: [f64; RESOURCES.len()] = [0.0, 20.0, 0.0, 0.0];
 const MIB: f64 = (1 << 20) as f64;
 /// Colours that people with colour blindness can tell apart (Okabe and Ito).
 const COLOURS: [RGBColor; 3] = [RGBColor(0, 114, 178), RGBColor(230, 159, 0), RGBColor(0, 158, 115)];
@@ -48,7 +48,7 @@ impl Summary {
             Vec::from_iter([name.clone()].into_iter().chain(medians.map(|median| format!("{median:.1}"))))
         });
         let remark = if self.is_growth_checked { "" } else { "growth is not judged in less than an hour\n" };
-        columns(&["MEDIAN IN QUARTER", "1", "2", "3", "4"], &Vec::from_iter(rows)) + remark
+        format_table(&["MEDIAN IN QUARTER", "1", "2", "3", "4"], &Vec::from_iter(rows)) + remark
     }
 
     pub fn to_json(&self) -> Value {
@@ -58,32 +58,32 @@ impl Summary {
 }
 
 #[derive(Debug)]
-pub struct Recorder {
-    length: Nanos,
+pub struct ResourceRecorder {
+    run_duration: Nanos,
     started_at: Time,
-    due: Time,
+    next_sample_at: Time,
     /// For each of [`RESOURCES`], a line for each member.
     resources: [Vec<Series>; RESOURCES.len()],
     latency: [Series; 2],
 }
 
-impl Recorder {
+impl ResourceRecorder {
     pub fn new(now: Time, length: Nanos, member_count: u8) -> Self {
         let resources = RESOURCES.map(|_| Vec::from_iter((0..member_count).map(|id| (format!("n{id}"), Vec::new()))));
         let latency = ["p50", "p99"].map(|name| (name.to_owned(), Vec::new()));
-        Self { length, started_at: now, due: now, resources, latency }
+        Self { run_duration: length, started_at: now, next_sample_at: now, resources, latency }
     }
 
     /// Takes a sample, if one is due.
     pub fn observe(&mut self, now: Time, members: &LocalCluster, latencies: &Receiver<Nanos>) {
-        if now < self.due {
+        if now < self.next_sample_at {
             return;
         }
-        self.due = now + Nanos(self.length.0 / SAMPLES_PER_RUN).max(Nanos::secs(1));
+        self.next_sample_at = now + Nanos(self.run_duration.0 / SAMPLES_PER_RUN).max(Nanos::secs(1));
         let minute = now.since(self.started_at).0 as f64 / Nanos::secs(60).0 as f64;
         for (id, member) in members.members().iter().enumerate() {
             // A member that is down has no sample.
-            for (lines, value) in self.resources.iter_mut().zip(measure(member).into_iter().flatten()) {
+            for (lines, value) in self.resources.iter_mut().zip(measure_resources(member).into_iter().flatten()) {
                 lines[id].1.push((minute, value));
             }
         }
@@ -99,21 +99,25 @@ impl Recorder {
     pub fn report(&self, root: &Path) -> Result<Summary, CommandError> {
         let written = self.plot().and_then(|svg| Ok(fs::write(root.join("soak.svg"), svg)?));
         written.map_err(|error| CommandError::system("write soak.svg", error))?;
-        Ok(Summary { medians: self.quarters().collect(), is_growth_checked: self.length >= GROWTH_CHECK_DURATION_MIN })
+        Ok(Summary {
+            medians: self.medians_by_quarter().collect(),
+            is_growth_checked: self.run_duration >= GROWTH_CHECK_DURATION_MIN,
+        })
     }
 
     /// Fails if the survivor's use of a resource has grown too much. Latency is not checked, because it depends on what
     /// else the machine does.
     pub fn check_growth(&self) -> Result<(), RunError> {
-        self.quarters().zip(ALLOWANCES).try_for_each(|((name, [_, second, _, last]), allowance)| {
-            let is_steady = self.length < GROWTH_CHECK_DURATION_MIN || last <= second * GROWTH_MAX + allowance;
+        self.medians_by_quarter().zip(GROWTH_ALLOWANCES).try_for_each(|((name, [_, second, _, last]), allowance)| {
+            let is_steady = self.run_duration < GROWTH_CHECK_DURATION_MIN || last <= second * GROWTH_MAX + allowance;
             ensure(is_steady, format!("{name} has grown from {second:.0} in the second quarter to {last:.0}"))
         })
     }
 
     /// The medians of the survivor's resources and of the latency, in each quarter of the run.
-    fn quarters(&self) -> impl Iterator<Item = (String, [f64; 4])> {
-        let resources = RESOURCES.iter().zip(&self.resources).map(|(name, lines)| (*name, &lines[SURVIVOR as usize]));
+    fn medians_by_quarter(&self) -> impl Iterator<Item = (String, [f64; 4])> {
+        let resources =
+            RESOURCES.iter().zip(&self.resources).map(|(name, lines)| (*name, &lines[SURVIVING_MEMBER as usize]));
         resources.chain(self.latency.iter().map(|line| ("write latency, ms", line))).map(|(name, (line, points))| {
             let median = |quarter| {
                 let points = &points[points.len() * quarter / 4..points.len() * (quarter + 1) / 4];
@@ -129,7 +133,7 @@ impl Recorder {
         let mut svg = String::new();
         let page = SVGBackend::with_string(&mut svg, (960, 1200)).into_drawing_area();
         page.fill(&WHITE)?;
-        let minutes = self.due.since(self.started_at).0 as f64 / Nanos::secs(60).0 as f64;
+        let minutes = self.next_sample_at.since(self.started_at).0 as f64 / Nanos::secs(60).0 as f64;
         let charts = RESOURCES.into_iter().zip(self.resources.iter().map(Vec::as_slice));
         let charts = charts.chain([("write latency, ms", &self.latency[..])]);
         for (area, (title, lines)) in page.split_evenly((RESOURCES.len() + 1, 1)).iter().zip(charts) {
@@ -155,7 +159,7 @@ impl Recorder {
 }
 
 /// The member's use of each of [`RESOURCES`].
-fn measure(member: &MemberProcess) -> Option<[f64; RESOURCES.len()]> {
+fn measure_resources(member: &MemberProcess) -> Option<[f64; RESOURCES.len()]> {
     let process = Path::new("/proc").join(member.pid()?.as_raw_nonzero().to_string());
     let status = fs::read_to_string(process.join("status")).ok()?;
     let field = |name| status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
@@ -172,7 +176,7 @@ mod tests {
     #[test]
     fn a_leak_is_a_violation_but_a_warm_up_is_not() {
         let verdict = |descriptors: fn(f64) -> f64| {
-            let mut recorder = Recorder::new(Time::ZERO, Nanos::secs(7200), 3);
+            let mut recorder = ResourceRecorder::new(Time::ZERO, Nanos::secs(7200), 3);
             let minutes = || (0..120).map(f64::from);
             recorder.resources.iter_mut().for_each(|lines| lines[0].1.extend(minutes().map(|minute| (minute, 9.0))));
             recorder.resources[1][0].1 = minutes().map(|minute| (minute, descriptors(minute))).collect();

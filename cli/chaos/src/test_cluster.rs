@@ -7,7 +7,7 @@ use crate::{
     deployment::Deployment,
     load::{Load, Observations},
     outcome::{FaultOutcome, RunError, system_error, violation},
-    soak::{Recorder, SURVIVOR},
+    soak::{ResourceRecorder, SURVIVING_MEMBER},
 };
 use iosdb::{exit::CommandError, signals::stop_flag};
 use iosdb_core::{Index, Nanos, Revision, Time};
@@ -52,14 +52,14 @@ pub struct TestCluster {
     /// The time from which [`Self::wait`] heals a slow network, even if the fault that it accompanies continues.
     pub heal_at: Time,
     /// Records the members' use of resources. It exists only in a soak.
-    pub recorder: Option<Recorder>,
+    pub recorder: Option<ResourceRecorder>,
     options: ChaosOptions,
     /// Chooses the faults, their targets and their times. Its seed is the seed of the run.
     pub rng: ChaCha8Rng,
     clock: Clock,
     should_stop: Arc<AtomicBool>,
     /// A channel that never gets a message. Receiving from it with a timeout is a way to sleep.
-    sleeper: (Sender<()>, Receiver<()>),
+    sleep_channel: (Sender<()>, Receiver<()>),
     /// The longest time from the end of a fault until clients got responses again.
     pub longest_recovery: Nanos,
 }
@@ -83,12 +83,14 @@ impl TestCluster {
             finished_loads: Vec::new(),
             clock_jumps: Vec::new(),
             heal_at: Time::NEVER,
-            recorder: options.soak.then(|| Recorder::new(Clock::default().now(), options.length, options.nodes)),
+            recorder: options
+                .soak
+                .then(|| ResourceRecorder::new(Clock::default().now(), options.length, options.nodes)),
             options: options.clone(),
             rng: ChaCha8Rng::seed_from_u64(seed),
             clock: Clock::default(),
             should_stop: stop_flag()?,
-            sleeper: channel(),
+            sleep_channel: channel(),
             longest_recovery: Nanos::ZERO,
         })
     }
@@ -132,7 +134,7 @@ impl TestCluster {
             if now >= end {
                 return Ok(());
             }
-            let _ = self.sleeper.1.recv_timeout(until(now, end.min(now + POLL_INTERVAL)));
+            let _ = self.sleep_channel.1.recv_timeout(until(now, end.min(now + POLL_INTERVAL)));
         }
     }
 
@@ -188,13 +190,14 @@ impl TestCluster {
     /// Picks the leader half of the time, if there is one. Otherwise picks a random member, which may also be the
     /// leader. A soak never picks its survivor.
     pub fn pick_member(&mut self) -> u8 {
-        let candidates = if self.options.soak { SURVIVOR + 1..self.members.ids().end } else { self.members.ids() };
+        let candidates =
+            if self.options.soak { SURVIVING_MEMBER + 1..self.members.ids().end } else { self.members.ids() };
         let leader = self.members.leader().filter(|leader| candidates.contains(leader) && self.rng.random_bool(0.5));
         leader.unwrap_or_else(|| self.rng.random_range(candidates))
     }
 
     /// Names a member for reports. The text also says whether the member is the leader.
-    pub fn describe(&self, id: u8) -> String {
+    pub fn describe_member(&self, id: u8) -> String {
         if self.members.leader() == Some(id) { format!("n{id}, the leader") } else { format!("n{id}") }
     }
 
@@ -257,8 +260,8 @@ impl TestCluster {
     pub fn await_recovery(&mut self) -> Result<(), RunError> {
         let started_at = self.now();
         self.await_responses()?;
-        let took = self.now().since(started_at);
-        self.longest_recovery = self.longest_recovery.max(took);
+        let elapsed = self.now().since(started_at);
+        self.longest_recovery = self.longest_recovery.max(elapsed);
         let target_index = self.commit_index();
         for id in self.members.ids() {
             let condition =
@@ -282,7 +285,7 @@ impl TestCluster {
         reaches_all
             && status.leader.is_some()
             && status.applied >= target_index
-            && status.unknown == 0
+            && status.unreadable_entries == 0
             && !status.log_incomplete
     }
 

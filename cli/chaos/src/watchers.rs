@@ -132,14 +132,14 @@ impl Watchers {
         }
         let (changes, times): (Vec<Vec<Change>>, Vec<Vec<Time>>) =
             per_watch.into_iter().map(|timed_changes| timed_changes.into_iter().unzip()).unzip();
-        compare(&changes, write_once_keys)?;
+        compare_watches(&changes, write_once_keys)?;
         let earliest_arrival = |index: usize| times.iter().map(|times| times[index]).min().expect("there is a watch");
         let arrival_times = (0..changes[0].len()).map(earliest_arrival).collect();
         Ok(WatchedChanges { arrival_times, changes: changes.into_iter().next().expect("there is a watch") })
     }
 }
 
-fn compare(per_watch: &[Vec<Change>], write_once_keys: &[String]) -> Result<(), String> {
+fn compare_watches(per_watch: &[Vec<Change>], write_once_keys: &[String]) -> Result<(), String> {
     let first = per_watch.first().map_or(&[][..], Vec::as_slice);
     if let Some(pair) = first.windows(2).find(|pair| pair[0].revision > pair[1].revision) {
         return Err(format!("a watch got revision {} after {}", pair[1].revision, pair[0].revision));
@@ -171,12 +171,15 @@ mod tests {
             |revision, key: &str| Change { revision: Revision(revision), key: key.into(), value: None, previous: None };
         let good = vec![change(2, "a"), change(3, "b"), change(3, "c"), change(4, "end")];
         let write_once_keys = ["b".to_owned(), "c".to_owned()];
-        assert_eq!(compare(&[good.clone(), good.clone()], &write_once_keys), Ok(()));
-        assert!(compare(std::slice::from_ref(&good), &["d".to_owned()]).unwrap_err().contains("write of d"));
+        assert_eq!(compare_watches(&[good.clone(), good.clone()], &write_once_keys), Ok(()));
+        assert!(compare_watches(std::slice::from_ref(&good), &["d".to_owned()]).unwrap_err().contains("write of d"));
         let compare_mutated = |mutate: fn(&mut Vec<Change>)| {
             let mut other = good.clone();
             mutate(&mut other);
-            (compare(&[good.clone(), other.clone()], &write_once_keys), compare(&[other], &write_once_keys))
+            (
+                compare_watches(&[good.clone(), other.clone()], &write_once_keys),
+                compare_watches(&[other], &write_once_keys),
+            )
         };
         assert!(compare_mutated(|changes| drop(changes.remove(1))).0.is_err());
         assert!(compare_mutated(|changes| changes.truncate(3)).0.unwrap_err().contains("4 changes"));

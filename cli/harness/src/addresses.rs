@@ -59,7 +59,7 @@ impl Addresses {
     }
 
     /// This member's `[[member]]` table for a configuration file.
-    pub fn table(&self, id: u8) -> String {
+    pub fn member_table(&self, id: u8) -> String {
         let Self { peer, client, http, etcd } = self;
         format!(
             "\n[[member]]\nid = {id}\npeer = \"{peer}\"\nclient = \"{client}\"\nhttp = \"{http}\"\netcd = \"{etcd}\"\n"
@@ -69,7 +69,7 @@ impl Addresses {
 
 /// The text of a configuration file: the settings, then the members numbered from 0.
 pub fn configuration(settings: &str, members: &[Addresses]) -> String {
-    (0..).zip(members).fold(settings.to_owned(), |text, (id, member)| text + &member.table(id))
+    (0..).zip(members).fold(settings.to_owned(), |text, (id, member)| text + &member.member_table(id))
 }
 
 /// A random loopback address, so that concurrent clusters share no port. On Linux, all of 127.0.0.0/8 is local.

@@ -5,28 +5,29 @@ use crate::{
     etcdctl::etcdctl_at,
     fixture::{
         Cluster, IOS, Process, assert_success, clean_environment, eventually_within,
-        pages::{marked_blocks, read},
+        pages::{marked_blocks, read_repository_file},
     },
-    tools::{require, tool},
+    tools::{require_success, tool},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{fs, path::PathBuf, process::Command, sync::LazyLock, time::Duration};
 
 const LANGUAGES: [&str; 3] = ["python", "node", "go"];
 /// The TTL of leases in seconds, as in the examples and in `ios lock`.
-const TTL: usize = 10;
-const ROOT_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
+const LEASE_TTL_SECONDS: usize = 10;
+const ROOT_TLS_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
 
 /// The binary of the Go example. It is built with Debian's copy of etcd's client library, which has older import paths.
 pub static GO_EXAMPLE: LazyLock<PathBuf> = LazyLock::new(|| {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("go-example");
     fs::create_dir_all(&directory).unwrap();
     for file in ["example.go", "coordination.go"] {
-        let source = read(&format!("docs/examples/go/{file}")).replace("etcd/api/v3", "etcd/etcdserver");
+        let source =
+            read_repository_file(&format!("docs/examples/go/{file}")).replace("etcd/api/v3", "etcd/etcdserver");
         fs::write(directory.join(file), source.replace("etcd/client/v3", "etcd/clientv3")).unwrap();
     }
     let variables = [("GOPATH", "/usr/share/gocode"), ("GO111MODULE", "off"), ("GOFLAGS", "")];
-    require(tool("go").args(["build", "-o", "example"]).envs(variables).current_dir(&directory));
+    require_success(tool("go").args(["build", "-o", "example"]).envs(variables).current_dir(&directory));
     directory.join("example")
 });
 
@@ -64,10 +65,10 @@ impl ExampleCluster {
     fn start(setup: Setup) -> Self {
         LazyLock::force(&GO_EXAMPLE);
         let mut cluster = Cluster::prepare(3, "");
-        let tls = |arguments: &[&str]| require(cluster.command(arguments).current_dir(&cluster.root));
+        let tls = |arguments: &[&str]| require_success(cluster.command(arguments).current_dir(&cluster.root));
         cluster.edit_config(|text| text + &tls(&["tls", "init"]));
         ["app", "outsider"].iter().for_each(|name| _ = tls(&["tls", "issue", name]));
-        cluster.use_tls(ROOT_FILES);
+        cluster.use_tls(ROOT_TLS_FILES);
         let endpoints = (0..3).map(|id| format!("https://{}", cluster.client_address(id))).collect();
         let mut examples = Self { members: Vec::new(), cluster, setup, endpoints };
         examples.restart();
@@ -96,7 +97,7 @@ impl ExampleCluster {
             command = etcd_command();
             command.args(flags.split(' '));
         }
-        Process::start(command.current_dir(&self.cluster.root).stderr(self.append_to(&format!("n{id}.log"))))
+        Process::start(command.current_dir(&self.cluster.root).stderr(self.open_for_append(&format!("n{id}.log"))))
     }
 
     fn restart(&mut self) {
@@ -106,7 +107,7 @@ impl ExampleCluster {
     }
 
     fn as_root(&self, line: &str) -> Command {
-        let [ca, certificate, key] = ROOT_FILES;
+        let [ca, certificate, key] = ROOT_TLS_FILES;
         let mut command = etcdctl_at(&self.endpoints.join(","), &["--cacert", ca, "--cert", certificate, "--key", key]);
         command.args(["--dial-timeout=20s", "--command-timeout=20s"]).args(line.split(' '));
         command.args((self.setup == Setup::Etcd).then_some("--user=root:secret")).current_dir(&self.cluster.root);
@@ -134,7 +135,7 @@ impl ExampleCluster {
         (self.setup != Setup::Etcd).then_some("ios").into_iter().chain(LANGUAGES).collect()
     }
 
-    fn append_to(&self, file: &str) -> fs::File {
+    fn open_for_append(&self, file: &str) -> fs::File {
         fs::File::options().create(true).append(true).open(self.cluster.root.path().join(file)).unwrap()
     }
 
@@ -167,10 +168,12 @@ impl ExampleCluster {
             user = "tls/users/outsider";
             command.env("IOS_USER", "app").env("IOS_PASSWORD", "secret");
         }
-        command.env("IOS_ENDPOINTS", self.endpoints.join(",")).env("IOS_CACERT", ROOT_FILES[0]);
+        command.env("IOS_ENDPOINTS", self.endpoints.join(",")).env("IOS_CACERT", ROOT_TLS_FILES[0]);
         command.env("IOS_CERT", format!("{user}.crt")).env("IOS_CERT_KEY", format!("{user}.key"));
         command.env("IOS_TIMEOUT", "20s").env("PYTHONDONTWRITEBYTECODE", "1").current_dir(&self.cluster.root);
-        Process::start(command.stdout(self.append_to(file)).stderr(self.append_to(&format!("{client}.errors"))))
+        Process::start(
+            command.stdout(self.open_for_append(file)).stderr(self.open_for_append(&format!("{client}.errors"))),
+        )
     }
 
     fn wait_for_queue(&self, prefix: &str, length: usize) {
@@ -185,7 +188,7 @@ impl ExampleCluster {
     }
 
     /// The fencing token that was printed at each step. Panics if a lock holder has worked after its successor began.
-    fn tokens(&self, file: &str) -> Vec<u64> {
+    fn fencing_tokens(&self, file: &str) -> Vec<u64> {
         let token = |line: &String| line.split([' ', ',']).nth(1).unwrap().parse().unwrap();
         let tokens: Vec<u64> = self.lines(file).iter().map(token).collect();
         assert!(tokens.is_sorted(), "two holders of {file}: {tokens:?}");
@@ -193,7 +196,7 @@ impl ExampleCluster {
     }
 
     /// Asserts that `holder` exits with an error because it has lost its lock or its leadership.
-    fn assert_lost(&self, client: &str, holder: &mut Process) {
+    fn assert_lock_lost(&self, client: &str, holder: &mut Process) {
         assert_eq!(holder.wait_for_exit().0, Some(if client == "ios" { 10 } else { 1 }), "{client}");
         assert!(client == "ios" || self.lines(&format!("{client}.errors")).concat().contains(" lost"), "{client}");
     }
@@ -208,7 +211,7 @@ impl Drop for ExampleCluster {
 }
 
 /// Checks mutual exclusion through two failovers. Each client holds one lock, for which all clients wait.
-fn check_exclusion(setup: Setup) {
+fn check_mutual_exclusion(setup: Setup) {
     let mut examples = ExampleCluster::start(setup);
     let clients = examples.clients();
     let mut processes = Vec::new();
@@ -216,7 +219,7 @@ fn check_exclusion(setup: Setup) {
     let lease = examples.etcdctl("lease grant 600").split(' ').nth(1).unwrap().to_owned();
     for holder in &clients {
         examples.etcdctl(&format!("put app/{holder}/{lease} test --lease {lease}"));
-        processes.push(examples.run(holder, &format!("lock app/{holder} {}", 3 * TTL), holder));
+        processes.push(examples.run(holder, &format!("lock app/{holder} {}", 3 * LEASE_TTL_SECONDS), holder));
         examples.wait_for_queue(&format!("app/{holder}/"), 2);
         processes.extend(clients.iter().map(|waiter| examples.run(waiter, &format!("lock app/{holder} 2"), holder)));
     }
@@ -226,15 +229,15 @@ fn check_exclusion(setup: Setup) {
     wait_until("all holders work", || clients.iter().all(|holder| !examples.lines(holder).is_empty()));
     examples.members[usize::from(leader)].stop(Signal::KILL);
     let killed_at = examples.lines("go").len();
-    wait_until("the work goes on", || examples.tokens("go").len() > killed_at + 3);
+    wait_until("the work goes on", || examples.fencing_tokens("go").len() > killed_at + 3);
     examples.members[usize::from(leader)] = examples.start_member(leader);
-    wait_until("the work goes on", || examples.tokens("go").len() > killed_at + 8);
+    wait_until("the work goes on", || examples.fencing_tokens("go").len() > killed_at + 8);
     // The stopped leader closes no connections, like a machine that has lost power.
     send_signal(&examples.members[usize::from(examples.leader())], Signal::STOP);
     wait_until("all have ended", || processes.iter_mut().all(|process| process.0.try_wait().unwrap().is_some()));
-    clients
-        .iter()
-        .for_each(|holder| assert_eq!(examples.tokens(holder).len(), 3 * TTL + 2 * clients.len(), "{holder}"));
+    clients.iter().for_each(|holder| {
+        assert_eq!(examples.fencing_tokens(holder).len(), 3 * LEASE_TTL_SECONDS + 2 * clients.len(), "{holder}")
+    });
     assert!(processes.iter_mut().all(|process| process.wait_for_exit().0 == Some(0)));
 }
 
@@ -250,9 +253,9 @@ fn check_late_write(setup: Setup) {
     for (name, mut holder, mut successor) in pairs {
         wait_until("the successor has ended", || successor.0.try_wait().unwrap().is_some());
         assert_eq!(successor.wait_for_exit().0, Some(0));
-        let token = examples.tokens(name).pop().unwrap();
+        let token = examples.fencing_tokens(name).pop().unwrap();
         send_signal(&holder, Signal::CONT);
-        examples.assert_lost(name, &mut holder);
+        examples.assert_lock_lost(name, &mut holder);
         assert_eq!(examples.etcdctl(&format!("get app/{name}-result --print-value-only")), format!("token {token}\n"));
     }
 }
@@ -276,7 +279,7 @@ fn check_election(setup: Setup) {
         assert!(candidates.iter().all(|(_, _, file)| examples.lines(file).is_empty()), "{leader} does not lead alone");
         let key = examples.etcdctl("get app/chair/ --prefix --keys-only --sort-by=CREATE --order=ASCEND --limit=1");
         examples.etcdctl(&format!("del {}", key.trim()));
-        examples.assert_lost(leader, &mut process);
+        examples.assert_lock_lost(leader, &mut process);
     }
     LANGUAGES.iter().for_each(|observer| examples.wait_for_line(observer, "nobody"));
 }
@@ -315,7 +318,10 @@ fn check_watches(setup: Setup) {
 #[test]
 fn the_page_shows_the_examples() {
     let files = ["python/example.py", "node/example.js", "go/example.go"];
-    assert_eq!(marked_blocks("docs/recipes/etcd-clients.md"), files.map(|file| read(&format!("docs/examples/{file}"))));
+    assert_eq!(
+        marked_blocks("docs/recipes/etcd-clients.md"),
+        files.map(|file| read_repository_file(&format!("docs/examples/{file}")))
+    );
 }
 
 #[test]
@@ -335,7 +341,7 @@ fn watches_survive_a_restart_and_a_compaction() {
 
 #[test]
 fn release_holders_exclude_each_other_through_two_failovers() {
-    check_exclusion(Setup::Password);
+    check_mutual_exclusion(Setup::Password);
 }
 
 #[test]
@@ -346,14 +352,16 @@ fn release_leaders_without_responses_stop_before_their_leases_expire() {
     examples.members.iter().for_each(|member| send_signal(member, Signal::STOP));
     let steps = LANGUAGES.map(|language| examples.lines(language).len());
     for ((language, mut leader), steps_before) in LANGUAGES.into_iter().zip(leaders).zip(steps) {
-        examples.assert_lost(language, &mut leader);
-        assert!(examples.lines(language).len() - steps_before < TTL, "{language}");
+        examples.assert_lock_lost(language, &mut leader);
+        assert!(examples.lines(language).len() - steps_before < LEASE_TTL_SECONDS, "{language}");
     }
 }
 
 #[test]
 fn release_examples_behave_the_same_on_etcd() {
-    [check_watches, check_election, check_late_write, check_exclusion].iter().for_each(|check| check(Setup::Etcd));
+    [check_watches, check_election, check_late_write, check_mutual_exclusion]
+        .iter()
+        .for_each(|check| check(Setup::Etcd));
 }
 
 /// A restore has this effect on the key of a lock: the key remains, but with another lease.
@@ -366,6 +374,6 @@ fn a_holder_whose_key_gets_another_lease_cannot_write() {
         wait_until("the holder works", || !examples.lines(name).is_empty());
         let key = examples.etcdctl(&format!("get app/{name}/ --prefix --keys-only"));
         examples.etcdctl(&format!("put {} restored --lease {lease}", key.trim()));
-        examples.assert_lost(name, &mut holder);
+        examples.assert_lock_lost(name, &mut holder);
     }
 }

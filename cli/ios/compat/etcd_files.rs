@@ -7,8 +7,8 @@ use crate::{
     fixture::{
         Cluster, Process, assert_success,
         backups::{start_restored, unformatted_cluster},
-        code_and_text, eventually,
-        import::{Import, PAGE, cluster},
+        eventually, exit_code_and_output,
+        import::{Import, PAGE, one_member_cluster},
         unique_loopback_address,
     },
 };
@@ -26,7 +26,7 @@ fn etcdctl_as_root(address: &str, arguments: &str) -> String {
 }
 
 /// Starts an etcd in the directory of `machine`, and fills it with keys, a lease, users and roles.
-fn filled_etcd(host: Ipv4Addr, machine: &Cluster) -> Etcd {
+fn start_filled_etcd(host: Ipv4Addr, machine: &Cluster) -> Etcd {
     let etcd = Etcd::start(host, machine.root.path());
     for batch in 0..env::var("IOS_MOVED_KEYS").map_or(500, |keys| keys.parse().unwrap()) / 125 {
         let puts: String = (0..125).map(|key| format!("put k/{key}/{batch} v{}\n", "v".repeat(key))).collect();
@@ -47,8 +47,8 @@ fn filled_etcd(host: Ipv4Addr, machine: &Cluster) -> Etcd {
     etcd
 }
 
-/// Returns all keys, without the `ignored` fields. Also checks the permissions and the lease of [`filled_etcd`].
-fn contents(address: &str, ignored: &[&str]) -> Vec<Value> {
+/// Returns all keys, without the `ignored` fields. Also checks the permissions and the lease of [`start_filled_etcd`].
+fn all_keys(address: &str, ignored: &[&str]) -> Vec<Value> {
     for (user, arguments, expected) in [
         ("app:a", "del app/none", "0\n"),
         ("app:a", "get leased", "permission denied"),
@@ -76,7 +76,7 @@ fn await_keys(address: &str) {
     eventually("the keys are served", || etcdctl_as_root(address, "get app/a") == "app/a\n2\n");
 }
 
-fn restored(members: u8, file: &Path) -> Cluster {
+fn restore_cluster(members: u8, file: &Path) -> Cluster {
     let cluster = start_restored(members, file, &[]);
     (0..members).for_each(|id| await_keys(&cluster.etcd_address(id).to_string()));
     cluster
@@ -89,7 +89,7 @@ fn run(machine: &Cluster, line: &str) -> String {
 }
 
 /// The command in the documentation page that contains `part`, adapted to an etcd at `host`.
-fn page_line(part: &str, host: Ipv4Addr) -> String {
+fn documented_command(part: &str, host: Ipv4Addr) -> String {
     let line = PAGE.lines().find(|line| line.contains(part) && !line.contains('`')).expect(part);
     line.replace("10.0.0.7", &host.to_string()).replace("/var/lib/etcd", "etcd")
 }
@@ -103,8 +103,8 @@ fn restore_error(machine: &Cluster, file: &str) -> String {
 
 #[test]
 fn a_live_import_copies_users() {
-    let ios = cluster();
-    let etcd = filled_etcd(unique_loopback_address(), &ios);
+    let ios = one_member_cluster();
+    let etcd = start_filled_etcd(unique_loopback_address(), &ios);
     let address = ios.etcd_address(0).to_string();
     for options in [&[][..], &["--etcd-user", "root:wrong"], &["--etcd-user", "app:a"]] {
         let rejected = Import::start(&ios, &etcd.address, options).wait();
@@ -119,7 +119,7 @@ fn a_live_import_copies_users() {
         etcdctl_as_root(&etcd.address, "user revoke-role reader app");
         let outcome = import.interrupt();
         assert!(outcome.stdout.contains("4 users and 2 roles are copied, and authentication is on"), "{outcome:?}");
-        assert!(outcome.code == Some(0) && contents(&address, &revisions) == contents(&etcd.address, &revisions));
+        assert!(outcome.code == Some(0) && all_keys(&address, &revisions) == all_keys(&etcd.address, &revisions));
         etcdctl_as_root(&address, "role grant-permission app read leased");
     }
 }
@@ -128,10 +128,10 @@ fn a_live_import_copies_users() {
 fn etcd_moves_to_ios_and_back_by_snapshots() {
     let machine = unformatted_cluster(1);
     let host = unique_loopback_address();
-    let etcd = filled_etcd(host, &machine);
-    let original = contents(&etcd.address, &["lease"]);
+    let etcd = start_filled_etcd(host, &machine);
+    let original = all_keys(&etcd.address, &["lease"]);
     let path = |name| machine.root.path().join(name);
-    run(&machine, &page_line("save etcd.db", host));
+    run(&machine, &documented_command("save etcd.db", host));
     drop(etcd);
     let snapshot = fs::read(path("etcd.db")).unwrap();
     let mut flipped = snapshot.clone();
@@ -142,23 +142,23 @@ fn etcd_moves_to_ios_and_back_by_snapshots() {
         fs::write(path("bad.db"), bytes).unwrap();
         assert!(restore_error(&machine, "bad.db").contains(expected), "{} of {end} bytes", bytes.len());
     }
-    let ios = restored(3, &path("etcd.db"));
+    let ios = restore_cluster(3, &path("etcd.db"));
     let mut addresses = (0..3).map(|id| ios.etcd_address(id).to_string());
     let follower =
         addresses.find(|address| etcdctl_as_root(address, "endpoint status").contains("false, false")).unwrap();
-    assert!(contents(&follower, &["lease"]) == original);
+    assert!(all_keys(&follower, &["lease"]) == original);
 
     etcdctl_as_root(&follower, "put new 1");
     ios.ios(&["quota", "set", "app/", "1MiB", "--user", "root:r"]);
-    run(&machine, &page_line("save ios.db", host).replace("10.0.1.1:2379", &follower));
-    let copy = restored(1, &path("ios.db"));
+    run(&machine, &documented_command("save ios.db", host).replace("10.0.1.1:2379", &follower));
+    let copy = restore_cluster(1, &path("ios.db"));
     assert!(copy.ios(&["quota", "list", "--user", "root:r"]).contains("app/"));
     for part in ["status ios.db", "mv /var", "restore ios.db"] {
-        run(&machine, &page_line(part, host));
+        run(&machine, &documented_command(part, host));
     }
     assert!(run(&machine, "ios backup inspect etcd/member/snap/db").contains("members n0 n1 n2"));
     let etcd = Etcd::start(host, machine.root.path());
-    assert!(contents(&etcd.address, &[]) == contents(&follower, &[]));
+    assert!(all_keys(&etcd.address, &[]) == all_keys(&follower, &[]));
 
     // etcd must be able to modify the B+tree that Ios wrote. After that, the Ios-specific buckets in the file are out
     // of date.
@@ -166,9 +166,9 @@ fn etcd_moves_to_ios_and_back_by_snapshots() {
     etcdctl_as_root(&etcd.address, "put new 2");
     let compacted = etcdctl_as_root(&etcd.address, &format!("compact --physical {}", deleted["header"]["revision"]));
     assert!(compacted.starts_with("compacted"), "{compacted}");
-    run(&machine, &page_line("save etcd.db", host));
-    let second_restore = restored(1, &path("etcd.db"));
-    assert!(contents(&second_restore.etcd_address(0).to_string(), &["lease"]) == contents(&etcd.address, &["lease"]));
+    run(&machine, &documented_command("save etcd.db", host));
+    let second_restore = restore_cluster(1, &path("etcd.db"));
+    assert!(all_keys(&second_restore.etcd_address(0).to_string(), &["lease"]) == all_keys(&etcd.address, &["lease"]));
 }
 
 fn ios_etcd(name: &str, host: Ipv4Addr) -> String {
@@ -184,7 +184,7 @@ fn assert_etcd_fails(machine: &Cluster, host: Ipv4Addr) {
     let files = run(machine, "find etcd -type f");
     for flags in ["", "--wal-dir elsewhere"] {
         let line = format!("{} {flags}", ios_etcd("etcd", host).replacen("ios", "timeout 20", 1));
-        let (code, text) = code_and_text(&mut shell(machine, &line));
+        let (code, text) = exit_code_and_output(&mut shell(machine, &line));
         assert!(code != 0 && text.contains("is a directory"), "{line}: {text}");
     }
     assert_eq!(run(machine, "find etcd -type f"), files);
@@ -195,10 +195,10 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     let machine = unformatted_cluster(1);
     let [host, other_host] = [(); 2].map(|()| unique_loopback_address());
     let start = |name, host| Process(shell(&machine, &ios_etcd(name, host)).stderr(Stdio::null()).spawn().unwrap());
-    let etcd = filled_etcd(host, &machine);
+    let etcd = start_filled_etcd(host, &machine);
     let address = etcd.address.clone();
-    let original = contents(&etcd.address, &["lease"]);
-    run(&machine, &page_line("save etcd.db", host));
+    let original = all_keys(&etcd.address, &["lease"]);
+    run(&machine, &documented_command("save etcd.db", host));
     assert!(restore_error(&machine, "etcd/member/snap/db").contains("running etcd"));
     etcdctl_as_root(&address, "put late 1");
     drop(etcd);
@@ -208,7 +208,7 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     let rejected = shell(&machine, &ios_etcd("etcd", host)).output().unwrap();
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("--for-etcd"), "{rejected:?}");
 
-    run(&machine, &page_line("--for-etcd", host));
+    run(&machine, &documented_command("--for-etcd", host));
     assert_etcd_fails(&machine, host);
     let ios = start("etcd", host);
     await_keys(&address);
@@ -230,12 +230,12 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
         start(name, member_host)
     });
     await_keys(&address);
-    assert!(contents(&address, &["lease"]) == original);
+    assert!(all_keys(&address, &["lease"]) == original);
     assert_eq!(etcdctl_as_root(&address, "member list").lines().count(), 2);
     drop(members);
 
     // etcd verifies the hash that Ios has appended to the snapshot.
-    run(&machine, &page_line("mv /var", host));
-    run(&machine, &page_line("restore ios.db", host));
+    run(&machine, &documented_command("mv /var", host));
+    run(&machine, &documented_command("restore ios.db", host));
     await_keys(&Etcd::start(host, machine.root.path()).address);
 }

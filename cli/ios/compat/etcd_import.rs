@@ -6,8 +6,8 @@ use crate::{
         Cluster, IOS, Process, assert_success,
         certificates::write_certificates,
         clean_environment, eventually,
-        import::{ADDRESSES, Import, PAGE, cluster, revision},
-        pages::lines,
+        import::{ADDRESSES, Import, PAGE, current_revision, one_member_cluster},
+        pages::code_block_lines,
         unique_loopback_address,
     },
     tools::{search_path, tool},
@@ -83,7 +83,7 @@ impl Etcd {
 
 #[test]
 fn an_import_continues_after_etcd_restarts() {
-    let target = cluster();
+    let target = one_member_cluster();
     let address = unique_loopback_address();
     let etcd = Etcd::start(address, target.root.path());
     let lease = etcd.etcdctl(&["lease", "grant", "60"]);
@@ -106,7 +106,7 @@ fn an_import_continues_after_etcd_restarts() {
 
 #[test]
 fn an_etcd_with_tls_is_imported() {
-    let target = cluster();
+    let target = one_member_cluster();
     let etcd = Etcd::start_with_tls(unique_loopback_address(), target.root.path());
     etcd.etcdctl(&["put", "a", "1"]);
     let for_etcd =
@@ -127,7 +127,7 @@ fn an_etcd_with_tls_is_imported() {
 /// given prefix from etcd to Ios. The second command copies from Ios to etcd.
 #[test]
 fn etcdctl_mirrors_in_both_directions() {
-    let ios = cluster();
+    let ios = one_member_cluster();
     let etcd = Etcd::start(unique_loopback_address(), ios.root.path());
     let etcd = etcd.address.clone();
     let ios = ios.etcd_address(0).to_string();
@@ -135,7 +135,8 @@ fn etcdctl_mirrors_in_both_directions() {
         let found = etcdctl_at(address, &["get", key, "--print-value-only"]).output().unwrap();
         String::from_utf8(found.stdout).unwrap()
     };
-    let commands: Vec<&str> = lines(PAGE, "sh").into_iter().filter(|line| line.contains("make-mirror")).collect();
+    let commands: Vec<&str> =
+        code_block_lines(PAGE, "sh").into_iter().filter(|line| line.contains("make-mirror")).collect();
     assert_eq!(commands.len(), 2);
     for (command, [from, to]) in commands.iter().zip([[&etcd, &ios], [&ios, &etcd]]) {
         let put = |key, value| assert!(etcdctl_at(from, &["put", key, value]).output().unwrap().status.success());
@@ -164,7 +165,7 @@ pub fn shell(cluster: &Cluster, line: &str) -> Command {
 
 #[test]
 fn the_import_command_of_the_kubernetes_page_works() {
-    let target = cluster();
+    let target = one_member_cluster();
     let etcd = Etcd::start_with_tls(unique_loopback_address(), target.root.path());
     etcd.etcdctl(&["put", "/registry/a", "1"]);
     let line = include_str!("../../../docs/recipes/kubernetes.md")
@@ -181,7 +182,7 @@ fn the_import_command_of_the_kubernetes_page_works() {
 
 #[test]
 fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
-    let ios = cluster();
+    let ios = one_member_cluster();
     let address = unique_loopback_address();
     let etcd = Etcd::start(address, ios.root.path());
     for key in ["a-deleted", "changed", "same", "z-deleted"] {
@@ -193,7 +194,7 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     let lease = ios.ios(&["lease", "grant", "600s"]).trim().to_owned();
     ios.ios(&["put", "leased", "1", "--lease", &lease]);
     ios.ios(&["txn", "delete a-deleted; put changed 2; delete z-deleted"]);
-    let ios_revision = revision(&ios);
+    let ios_revision = current_revision(&ios);
     let rejected = ios.command(&["export", "--etcd", &etcd.url]).output().unwrap();
     assert!(rejected.status.code() == Some(4) && String::from_utf8_lossy(&rejected.stderr).contains("add --replace"));
 

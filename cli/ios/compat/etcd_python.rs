@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::{Cluster, clean_environment},
-    tools::{require, tool},
+    tools::{require_success, tool},
 };
 use std::process::{Command, Output};
 
@@ -20,7 +20,7 @@ fn python(arguments: &[&str]) -> Command {
 /// the clients or their tests are missing.
 fn require_installation() -> String {
     let script = "import aetcd, etcd3gw.tests, oslotest, pytest_asyncio, sys; print(sys.prefix)";
-    require(&mut python(&["-c", script])).trim().to_owned()
+    require_success(&mut python(&["-c", script])).trim().to_owned()
 }
 
 /// Runs the tests at `location` except for those in `skipped` and the known failures.

@@ -3,7 +3,7 @@
 use crate::{
     fixture::{
         Cluster, Process, assert_success,
-        backups::{delete_a_secret, has_no_secret, restored},
+        backups::{delete_a_secret, has_no_secret, restore_cluster},
         certificates::write_certificates,
         connect, eventually,
         members::voters,
@@ -82,7 +82,7 @@ fn run_etcdctl(cluster: &Cluster, arguments: &str, input: &str) -> String {
     output_of(etcdctl(cluster, &[0, 1, 2], &split_arguments), input)
 }
 
-fn check(cluster: &Cluster, arguments: &str, expected: &str) {
+fn assert_etcdctl_prints(cluster: &Cluster, arguments: &str, expected: &str) {
     let printed = run_etcdctl(cluster, arguments, "");
     assert!(printed.contains(expected), "etcdctl {arguments}: {printed}");
 }
@@ -91,12 +91,12 @@ fn check(cluster: &Cluster, arguments: &str, expected: &str) {
 fn etcdctl_commands_work() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
-    KEY_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
+    KEY_COMMANDS.iter().for_each(|(arguments, expected)| assert_etcdctl_prints(&cluster, arguments, expected));
     for (input, expected) in TRANSACTIONS {
         let printed = run_etcdctl(&cluster, "txn", input);
         assert!(printed.contains(expected), "etcdctl txn {input:?}: {printed}");
     }
-    CLUSTER_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
+    CLUSTER_COMMANDS.iter().for_each(|(arguments, expected)| assert_etcdctl_prints(&cluster, arguments, expected));
     assert_eq!(run_etcdctl(&cluster, "alarm list", ""), "");
 
     delete_a_secret(&cluster);
@@ -105,7 +105,7 @@ fn etcdctl_commands_work() {
     let save = etcdctl(&cluster, &[0], &["snapshot", "save", snapshot.to_str().unwrap()]);
     assert!(output_of(save, "").contains("saved"));
     assert!(has_no_secret(&snapshot));
-    let restored = restored(1, &snapshot, &[]);
+    let restored = restore_cluster(1, &snapshot, &[]);
     assert_eq!(restored.ios(&["get", "s"]), "1\n");
 }
 
@@ -113,7 +113,7 @@ fn etcdctl_commands_work() {
 fn etcdctl_lease_commands_work() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
-    let check = |arguments: &str, expected: &str| check(&cluster, arguments, expected);
+    let check = |arguments: &str, expected: &str| assert_etcdctl_prints(&cluster, arguments, expected);
     let granted = run_etcdctl(&cluster, "lease grant 100", "");
     let lease = granted.split(' ').nth(1).expect("the id is the second word");
     check(&format!("lease timetolive {lease}"), "remaining(");
@@ -285,7 +285,7 @@ fn etcdctl_adds_and_removes_members() {
     assert!(String::from_utf8(etcdctl(&["member", "list"]).stdout).unwrap().contains("4, unstarted, , http://"));
     assert_eq!(voters(&cluster), [0, 1, 2]);
 
-    cluster.start_new_disk(new_member, &[]);
+    cluster.start_with_empty_data(new_member, &[]);
     eventually("the leader promotes the new member", || voters(&cluster).contains(&new_member));
     let list = String::from_utf8(etcdctl(&["member", "list"]).stdout).unwrap();
     let id_of = |name| list.lines().find(|line| line.contains(name)).unwrap().split(',').next().unwrap();

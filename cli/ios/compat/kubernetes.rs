@@ -130,7 +130,7 @@ impl Kubernetes {
     }
 
     /// Sends a request that must get the status `expected`, and returns the body of the response.
-    pub fn expect(&self, expected: u16, method: &str, path: &str, body: &str) -> Value {
+    pub fn expect_status(&self, expected: u16, method: &str, path: &str, body: &str) -> Value {
         let (status, response) = self.request(method, path, body);
         assert_eq!(status, expected, "{method} {path}: {response}");
         serde_json::from_str(&response).unwrap()
@@ -141,7 +141,7 @@ impl Kubernetes {
         let mut objects = Vec::new();
         let mut continue_token = String::new();
         loop {
-            let page = self.expect(200, "GET", &format!("{path}?limit=10&continue={continue_token}"), "");
+            let page = self.expect_status(200, "GET", &format!("{path}?limit=10&continue={continue_token}"), "");
             let items = page["items"].as_array().unwrap();
             assert!(items.len() <= 10, "{page}");
             objects.extend_from_slice(items);
@@ -161,7 +161,12 @@ impl Kubernetes {
     }
 
     fn scale(&self, replicas: usize) {
-        self.expect(200, "PATCH", &format!("{DEPLOYMENTS}/web"), &json!({"spec": {"replicas": replicas}}).to_string());
+        self.expect_status(
+            200,
+            "PATCH",
+            &format!("{DEPLOYMENTS}/web"),
+            &json!({"spec": {"replicas": replicas}}).to_string(),
+        );
         self.await_pods(replicas);
     }
 
@@ -175,14 +180,14 @@ impl Kubernetes {
         numbers.filter_map(create).collect()
     }
 
-    /// Starts a watch of the objects at `path`. [`Kubernetes::watched`] returns its events.
+    /// Starts a watch of the objects at `path`. [`Kubernetes::watch_events`] returns its events.
     pub fn watch(&self, path: &str) -> Process {
-        let revision = revision_of(&self.expect(200, "GET", path, ""));
+        let revision = revision_of(&self.expect_status(200, "GET", path, ""));
         let mut curl = self.curl(&format!("{path}?watch=true&resourceVersion={revision}"));
         Process::start(curl.arg("--no-buffer").stdout(File::create(self.file("watch")).unwrap()))
     }
 
-    pub fn watched(&self) -> Vec<Value> {
+    pub fn watch_events(&self) -> Vec<Value> {
         let text = fs::read_to_string(self.file("watch")).unwrap();
         let complete_lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
         complete_lines.map(|line| serde_json::from_str(line).unwrap()).collect()
@@ -212,10 +217,10 @@ fn deploy_and_scale(kubernetes: &Kubernetes) {
         json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": "web"}]}});
     let spec = json!({"replicas": 2, "selector": {"matchLabels": {"app": "web"}}, "template": pod});
     let deployment = json!({"metadata": {"name": "web"}, "spec": spec});
-    let first_version = kubernetes.expect(201, "POST", DEPLOYMENTS, &deployment.to_string());
+    let first_version = kubernetes.expect_status(201, "POST", DEPLOYMENTS, &deployment.to_string());
     kubernetes.await_pods(2);
     kubernetes.scale(12);
-    let rejection = kubernetes.expect(409, "PUT", &format!("{DEPLOYMENTS}/web"), &first_version.to_string());
+    let rejection = kubernetes.expect_status(409, "PUT", &format!("{DEPLOYMENTS}/web"), &first_version.to_string());
     assert_eq!(rejection["reason"], "Conflict");
 }
 
@@ -240,7 +245,7 @@ fn a_control_plane_survives_the_loss_of_the_leader_and_a_restart() {
     let api_server = kubernetes.start_api_server(&["--event-ttl=3s"]);
     let controller_manager = kubernetes.start_controller_manager();
     let event = json!({"metadata": {"name": "brief"}, "involvedObject": {"namespace": "default"}});
-    kubernetes.expect(201, "POST", EVENTS, &event.to_string());
+    kubernetes.expect_status(201, "POST", EVENTS, &event.to_string());
     deploy_and_scale(&kubernetes);
 
     let _watch = kubernetes.watch(CONFIG_MAPS);
@@ -250,8 +255,8 @@ fn a_control_plane_survives_the_loss_of_the_leader_and_a_restart() {
     let mut stored: Vec<u64> = kubernetes.list(CONFIG_MAPS).iter().map(revision_of).collect();
     stored.sort_unstable();
     assert!(acknowledged.iter().all(|object| stored.contains(&revision_of(object))), "a write is lost: {stored:?}");
-    eventually("the watch has an event for each object", || kubernetes.watched().len() >= stored.len());
-    assert_eq!(kubernetes.watched().iter().map(|event| revision_of(&event["object"])).collect::<Vec<_>>(), stored);
+    eventually("the watch has an event for each object", || kubernetes.watch_events().len() >= stored.len());
+    assert_eq!(kubernetes.watch_events().iter().map(|event| revision_of(&event["object"])).collect::<Vec<_>>(), stored);
     eventually("the Kubernetes Event expires with its lease", || {
         kubernetes.request("GET", &format!("{EVENTS}/brief"), "").0 == 404
     });

@@ -3,7 +3,7 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, Process, TIMEOUT, assert_success, clean_environment, doctor::doctor, eventually,
+        Cluster, IOS, Process, TIMEOUT, assert_success, clean_environment, doctor::doctor_report, eventually,
         hints::OperatedCluster, unique_loopback_address,
     },
     tools::{require_root, tool},
@@ -77,22 +77,22 @@ fn following_the_doctors_hint_fixes_a_full_disk() {
     // The directory and the disk are declared first, so that they outlive the member that uses them.
     let dir = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&dir.path().join("disk"), 9 << 20);
-    let mut advised = OperatedCluster::new();
+    let mut operator = OperatedCluster::new();
     // Otherwise the doctor reports that this disk limits the quota.
-    advised.cluster.edit_config(|text| format!("node.disk = \"1024GiB\"\n{text}"));
-    advised.cluster.kill(0);
-    disk.move_data_here(&advised.cluster, 0);
-    advised.cluster.start_member(0);
-    advised.wait_until_healthy("a member is on a disk of its own");
+    operator.cluster.edit_config(|text| format!("node.disk = \"1024GiB\"\n{text}"));
+    operator.cluster.kill(0);
+    disk.move_data_here(&operator.cluster, 0);
+    operator.cluster.start_member(0);
+    operator.wait_until_healthy("a member is on a disk of its own");
     let filler = disk.fill();
-    advised.cluster.kill(0);
-    let diagnostic = advised.diagnostic(0, "it does not answer (connection refused)");
-    advised.follow(&diagnostic);
-    fill_half_a_segment(&advised.cluster);
-    let diagnostic = advised.diagnostic(0, "its disk is full");
+    operator.cluster.kill(0);
+    let diagnostic = operator.await_diagnostic(0, "it does not answer (connection refused)");
+    operator.follow(&diagnostic);
+    fill_half_a_segment(&operator.cluster);
+    let diagnostic = operator.await_diagnostic(0, "its disk is full");
     assert!(diagnostic.contains("delete other files on the disk"), "{diagnostic}");
     fs::remove_file(filler).unwrap();
-    advised.wait_until_healthy("the disk has free space again");
+    operator.wait_until_healthy("the disk has free space again");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
     fill_half_a_segment(&cluster);
     eventually("the member logs the problem", || cluster.log(0).contains("its disk is full"));
     assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "1\n");
-    let diagnostics = doctor(&cluster);
+    let diagnostics = doctor_report(&cluster);
     assert!(
         diagnostics.contains("its disk is full") && diagnostics.contains("the member recovers automatically"),
         "{diagnostics}"
@@ -206,7 +206,7 @@ fn member_notices_that_its_data_directory_was_unmounted() {
     fs::create_dir(&mount_point).unwrap();
     let mount = Mount::new(&["--bind", parent.to_str().unwrap()], &mount_point);
     start_with_data_in(&mut cluster, &mount_point);
-    assert!(!doctor(&cluster).contains("is gone"));
+    assert!(!doctor_report(&cluster).contains("is gone"));
     drop(mount);
     eventually("the member notices", || cluster.log(0).contains("nothing is at"));
 }

@@ -5,7 +5,7 @@ use crate::{
     fixture::{
         Cluster, Process, assert_success,
         http::{complete_metrics, exchange, get, send_request},
-        pages::alert_of,
+        pages::alert_name,
         unique_loopback_address,
     },
     tools::tool,
@@ -125,7 +125,7 @@ fn each_alert_fires_only_while_its_condition_holds() {
         let sample = page.lines().find(|line| line.starts_with(&metric)).expect(&metric);
         for value in [0, 1] {
             let page = page.replace(sample, &format!("{metric}{value}"));
-            assert_alert(&alert_of(condition.name), &constant_series(0, &page), value == 1);
+            assert_alert(&alert_name(condition.name), &constant_series(0, &page), value == 1);
         }
     }
 }

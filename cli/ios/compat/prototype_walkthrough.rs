@@ -12,15 +12,15 @@ const PAGE: &str = include_str!("../../../docs/internals/prototype-faults.md");
 const SEPARATOR: &str = "-- next --";
 
 /// The contents of the page's fenced code blocks that are tagged with `language`.
-fn blocks(language: &str) -> Vec<&'static str> {
+fn code_blocks(language: &str) -> Vec<&'static str> {
     let opening_fence = format!("```{language}\n");
     PAGE.split(&opening_fence).skip(1).map(|rest| rest.split("```").next().expect("a split has a first part")).collect()
 }
 
 /// All commands with their expected output, in order.
-fn steps() -> Vec<(&'static str, String)> {
+fn commands_with_output() -> Vec<(&'static str, String)> {
     let mut steps: Vec<(&str, String)> = Vec::new();
-    for line in blocks("console").into_iter().flat_map(str::lines) {
+    for line in code_blocks("console").into_iter().flat_map(str::lines) {
         match line.strip_prefix("$ ") {
             Some(command) => steps.push((command, String::new())),
             None => steps.last_mut().expect("a block begins with a command").1.push_str(&format!("{line}\n")),
@@ -33,11 +33,11 @@ fn steps() -> Vec<(&'static str, String)> {
 fn prototype_page_transcript_matches() {
     let root = tempfile::tempdir().unwrap();
     let address = unique_loopback_address().to_string();
-    fs::write(root.path().join("workload.conf"), blocks("ini").concat()).unwrap();
+    fs::write(root.path().join("workload.conf"), code_blocks("ini").concat()).unwrap();
     // Like the built-in configuration, but with an address that only this test uses.
     let config = format!("[[member]]\nid = 0\npeer = \"{address}:8090\"\nclient = \"{address}:8080\"\n");
     fs::write(root.path().join("single.toml"), config).unwrap();
-    let steps = steps();
+    let steps = commands_with_output();
     let mut script = "trap 'kill -9 $(jobs -p) 2> /dev/null' EXIT\n".to_owned();
     for (command, _) in &steps {
         let command = command.replace("127.0.0.1", &address);

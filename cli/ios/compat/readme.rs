@@ -4,7 +4,7 @@ use crate::{
     fixture::{
         IOS, clean_environment,
         dev::Dev,
-        pages::{lines, script, transcript},
+        pages::{code_block_lines, transcript, transcript_to_script},
     },
     tools::tool,
 };
@@ -18,19 +18,20 @@ const DEFAULT_BASE_PORT: u16 = 8080;
 #[test]
 fn readme_transcript_matches() {
     tool("curl");
-    let dev_arguments = lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run -- dev "));
+    let dev_arguments =
+        code_block_lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run -- dev "));
     let dev = Dev::start(&dev_arguments.expect("the README starts a cluster").split_whitespace().collect::<Vec<_>>());
     let root = tempfile::tempdir().unwrap();
     fs::create_dir_all(root.path().join("target/debug")).unwrap();
     symlink(IOS, root.path().join("target/debug/ios")).unwrap();
 
     let mut steps = transcript(README);
-    for pair in lines(README, "text").windows(2) {
+    for pair in code_block_lines(README, "text").windows(2) {
         let typed = pair[0].strip_prefix("Enter command: ");
         steps.extend(typed.map(|typed| (format!("echo '{typed}' | ios"), format!("{}\n", pair[1]))));
     }
     assert!(steps.iter().any(|(command, _)| command.starts_with("ios dev fault crash ")), "a member crashes");
-    let (script, expected) = script(&steps);
+    let (script, expected) = transcript_to_script(&steps);
     let script = script.replace("127.0.0.1:12346", &format!("127.0.0.1:{}", dev.http_port(1)));
 
     let mut shell = Command::new("sh");

@@ -2,8 +2,8 @@
 
 use crate::{
     fixture::{
-        IOS, Process, TIMEOUT, assert_success, clean_environment, code_and_text, eventually,
-        pages::{lines, read},
+        IOS, Process, TIMEOUT, assert_success, clean_environment, eventually, exit_code_and_output,
+        pages::{code_block_lines, read_repository_file},
     },
     kubernetes::{CONFIG_MAPS, EVENTS, Kubernetes},
     network::Network,
@@ -28,7 +28,7 @@ const ENDPOINTS: [&str; 3] = ["10.0.0.1:7200", "10.0.0.2:7200", "10.0.0.3:7200"]
 const SECRET: &str = "the-crown-jewels";
 
 /// The first `COUNT` fenced code blocks of a Markdown page that are tagged with `language`.
-fn blocks<const COUNT: usize>(page: &str, language: &str) -> [String; COUNT] {
+fn code_blocks<const COUNT: usize>(page: &str, language: &str) -> [String; COUNT] {
     let fence = format!("```{language}\n");
     let mut all = page.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned());
     [(); COUNT].map(|()| all.next().unwrap())
@@ -45,7 +45,7 @@ struct Site {
 impl Site {
     fn new() -> Self {
         let site = Self { members: Vec::new(), network: Network::enter(), directory: TempDir::new().unwrap() };
-        let [config] = blocks(&read("docs/start/three-machines.md"), "toml");
+        let [config] = code_blocks(&read_repository_file("docs/start/three-machines.md"), "toml");
         fs::write(site.directory.path().join("ios.toml"), config).unwrap();
         site
     }
@@ -94,7 +94,7 @@ impl Site {
 impl Drop for Site {
     fn drop(&mut self) {
         if thread::panicking() {
-            eprintln!("{}", code_and_text(&mut self.shell("tail -n 15 m?/log")).1);
+            eprintln!("{}", exit_code_and_output(&mut self.shell("tail -n 15 m?/log")).1);
         }
     }
 }
@@ -116,17 +116,22 @@ fn use_kubernetes(tls: &Path) {
     let options = options.map(|(name, file)| format!("--etcd-{name}file={}", tls.join(file).display()));
     let _api_server = kubernetes.start_api_server(&options.each_ref().map(String::as_str));
     let _watch = kubernetes.watch(CONFIG_MAPS);
-    kubernetes.expect(201, "POST", CONFIG_MAPS, &json!({"metadata": {"name": "a"}, "data": {"a": SECRET}}).to_string());
+    kubernetes.expect_status(
+        201,
+        "POST",
+        CONFIG_MAPS,
+        &json!({"metadata": {"name": "a"}, "data": {"a": SECRET}}).to_string(),
+    );
     let event = json!({"metadata": {"name": "with-a-lease"}, "involvedObject": {"namespace": "default"}});
-    kubernetes.expect(201, "POST", EVENTS, &event.to_string());
+    kubernetes.expect_status(201, "POST", EVENTS, &event.to_string());
     eventually("the watch reports the config map", || {
-        kubernetes.watched().iter().any(|event| event["object"]["data"]["a"] == SECRET)
+        kubernetes.watch_events().iter().any(|event| event["object"]["data"]["a"] == SECRET)
     });
 }
 
 #[test]
 fn documented_setup_secures_a_cluster_and_works_with_all_clients() {
-    let [certificates, users, clients, more_users] = blocks(PAGE, "sh");
+    let [certificates, users, clients, more_users] = code_blocks(PAGE, "sh");
     let commands = format!("{certificates}{users}");
     assert!(commands.lines().count() <= 6 && !commands.contains([';', '&', '|']), "{commands}");
     let mut site = Site::new();
@@ -139,13 +144,13 @@ fn documented_setup_secures_a_cluster_and_works_with_all_clients() {
     assert_eq!(site.run(&clients), format!("OK\nbilling/total\n{SECRET}\n{SECRET}"));
     let (export, commands) = clients.split_once('\n').unwrap();
     for command in commands.replace("billing/total", "other").lines() {
-        let (_, text) = code_and_text(&mut site.shell(&format!("{export}; {command}")));
+        let (_, text) = exit_code_and_output(&mut site.shell(&format!("{export}; {command}")));
         assert!(text.contains("permission denied"), "{command}: {text}");
     }
     let tls = site.directory.path().join("tls");
     let [ca, certificate, key] = ["trust/ca.crt", "users/billing.crt", "users/billing.key"].map(|name| tls.join(name));
     use_rust_clients(ClientOptions::default(), Some(Tls::with_certificate(ca, certificate, key).unwrap()));
-    let prometheus = Prometheus::start(site.directory.path(), &lines(PAGE, "yaml").join("\n"));
+    let prometheus = Prometheus::start(site.directory.path(), &code_block_lines(PAGE, "yaml").join("\n"));
     use_kubernetes(&tls);
     eventually("Prometheus scrapes all members", || prometheus.query("sum(ios_has_leader)").contains(r#","3"]"#));
     assert_eq!(site.search_capture_for_secret(), [false; 2]);
@@ -160,7 +165,7 @@ fn plaintext_passwords_need_client_and_server_opt_in() {
     let add = format!("echo {SECRET} | ios user add");
     site.run(&format!("export IOS_CONFIG=ios.toml; {add} root; {add} billing --prefix billing/; ios auth enable"));
     let put = format!("ios put billing/a {SECRET} --config ios.toml --user billing:{SECRET}");
-    let (code, text) = code_and_text(&mut site.shell(&format!("{put} --timeout 1s")));
+    let (code, text) = exit_code_and_output(&mut site.shell(&format!("{put} --timeout 1s")));
     assert!(code == 6 && text.contains("add --plaintext-password"), "{code}: {text}");
     let options = ClientOptions {
         credentials: Some(Credentials { user: "billing".into(), password: SECRET.into() }),

@@ -3,11 +3,11 @@
 use crate::{
     fixture::{
         Cluster, Process, clean_environment,
-        doctor::{SLOW_ELECTIONS, diagnostics, run_with_json_output, slowest_phase},
+        doctor::{SLOW_ELECTIONS, doctor_diagnostics, run_with_json_output, slowest_phase},
         eventually,
         http::get,
     },
-    tools::{faketime, tool},
+    tools::{faketime_library, tool},
 };
 use iosdb_client::driver::query_report;
 use iosdb_core::Nanos;
@@ -55,7 +55,7 @@ fn starting_member_is_live_but_not_ready() {
     let mut strace = tool("strace");
     clean_environment(&mut strace);
     strace.args(["-f", "-o", "/dev/null", "-e", "trace=pread64", "-e", "inject=pread64:delay_enter=500000", "-P"]);
-    strace.arg(cluster.disk(0).join("identity")).arg(serve.get_program()).args(serve.get_args());
+    strace.arg(cluster.files_directory(0).join("identity")).arg(serve.get_program()).args(serve.get_args());
     strace
         .arg("--data")
         .arg(cluster.data(0))
@@ -122,7 +122,7 @@ fn a_slow_disk_is_reported_by_the_log_and_by_the_doctor() {
 #[test]
 fn doctor_finds_a_wrong_clock() {
     let mut cluster = Cluster::prepare(3, SLOW_ELECTIONS);
-    cluster.start_member_with_setup(1, &format!("export LD_PRELOAD={} FAKETIME=+3600s", faketime().display()));
+    cluster.start_member_with_setup(1, &format!("export LD_PRELOAD={} FAKETIME=+3600s", faketime_library().display()));
     [0, 2].into_iter().for_each(|id| cluster.start_member(id));
     eventually("every member knows the leader", || {
         (0..3).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_some()))
@@ -133,7 +133,7 @@ fn doctor_finds_a_wrong_clock() {
             (0..3).all(|id| cluster.status(id).and_then(|status| status.leader).is_some_and(|leader| leader.0 == 0))
         });
     }
-    let reported = diagnostics(&cluster);
+    let reported = doctor_diagnostics(&cluster);
     assert!(matches!(&reported[..], [(Some(1), message)] if message.contains("its clock is")), "{reported:?}");
     // Timestamps use the median of the voters' clocks, so the two correct clocks outvote the leader's wrong one.
     cluster.ios(&["transfer", "--to", "1"]);

@@ -2,15 +2,15 @@
 //! certificate, and what it logs.
 
 use crate::{
-    fixture::{Cluster, IOS, assert_success, connect, eventually, http::get, shell},
+    fixture::{Cluster, IOS, assert_success, connect, eventually, http::get, spawn_shell},
     tools::tool,
 };
 use iosdb_net::tls::client_config;
 use rustix::process::Signal;
 use std::{fs, io::Read, process::Command, sync::Arc};
 
-const P256: &str = "ecparam -name prime256v1 -genkey";
-const P521: &str = "ecparam -name secp521r1 -genkey";
+const P256_KEY_COMMAND: &str = "ecparam -name prime256v1 -genkey";
+const P521_KEY_COMMAND: &str = "ecparam -name secp521r1 -genkey";
 
 /// One member, whose directory also holds the certificates. The key of `NAME.crt` is `NAME.key`.
 struct Member(Cluster);
@@ -20,8 +20,8 @@ impl Member {
     fn prepare() -> Self {
         tool("openssl");
         let member = Self(Cluster::prepare(1, ""));
-        member.self_sign("ca", P256);
-        member.issue("good", "ca", P256, 30, "");
+        member.self_sign("ca", P256_KEY_COMMAND);
+        member.issue("good", "ca", P256_KEY_COMMAND, 30, "");
         member
     }
 
@@ -51,7 +51,7 @@ impl Member {
     fn issue_version_1(&self, name: &str, issuer: &str, days: i32) {
         let signing_options = format!("-CA {issuer}.crt -CAkey {issuer}.key -days {days} -out {name}.crt");
         self.run(&format!(
-            "openssl {P256} >{name}.key
+            "openssl {P256_KEY_COMMAND} >{name}.key
              openssl req -x509v1 -config /dev/null -key {name}.key -subj /CN={name} {signing_options} ||
              openssl req -new -key {name}.key -subj /CN={name} | openssl x509 -req {signing_options}
              openssl x509 -in {name}.crt -text | grep -q 'Version: 1 '"
@@ -97,9 +97,9 @@ impl Member {
 #[test]
 fn the_kinds_of_certificates_that_etcd_accepts_are_accepted() {
     let mut member = Member::prepare();
-    member.self_sign("ca521", P521);
-    member.issue("p521", "ca521", P521, 30, "");
-    member.self_sign("self", P256);
+    member.self_sign("ca521", P521_KEY_COMMAND);
+    member.issue("p521", "ca521", P521_KEY_COMMAND, 30, "");
+    member.self_sign("self", P256_KEY_COMMAND);
     member.issue_version_1("version-1", "ca", 30);
     member.start("p521", "ca.crt ca521.crt self.crt");
     for client in ["good", "p521", "self", "version-1"] {
@@ -110,7 +110,7 @@ fn the_kinds_of_certificates_that_etcd_accepts_are_accepted() {
 #[test]
 fn a_self_signed_certificate_serves_both_sides_of_an_import() {
     let mut source = Member::prepare();
-    source.self_sign("self", P256);
+    source.self_sign("self", P256_KEY_COMMAND);
     source.issue_version_1("version-1", "ca", 30);
     source.start("self", "self.crt ca.crt");
     source.0.ios(&["put", "a", "1"]);
@@ -120,7 +120,7 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
     let path = |name| source.0.root.path().join(name).display().to_string();
     let [authority, certificate, key] = ["self.crt", "version-1.crt", "version-1.key"].map(path);
     let config = target.config().display().to_string();
-    let _import = shell(&format!(
+    let _import = spawn_shell(&format!(
         "{IOS} import --config {config} --etcd {url} --etcd-cacert {authority} --etcd-cert {certificate} \
          --etcd-key {key}"
     ));
@@ -132,13 +132,13 @@ fn invalid_certificates_are_rejected() {
     let mut member = Member::prepare();
     // There are two invalid issuers: `impostor` is an untrusted CA with the same subject as the trusted CA, and `good`
     // is a trusted certificate that is not a CA.
-    member.run(&format!("openssl {P256} >impostor.key"));
+    member.run(&format!("openssl {P256_KEY_COMMAND} >impostor.key"));
     member.run("openssl req -x509 -key impostor.key -subj /CN=ca -out impostor.crt");
     member.issue_version_1("forged", "impostor", 30);
     member.issue_version_1("by-a-client", "good", 30);
-    member.issue("only-server", "ca", P256, 30, "extendedKeyUsage=serverAuth");
-    member.issue("expired", "ca", P256, -1, "");
-    member.self_sign("outsider", P256);
+    member.issue("only-server", "ca", P256_KEY_COMMAND, 30, "extendedKeyUsage=serverAuth");
+    member.issue("expired", "ca", P256_KEY_COMMAND, -1, "");
+    member.self_sign("outsider", P256_KEY_COMMAND);
     member.start("good", "ca.crt good.crt only-server.crt expired.crt");
     // The counter may be above zero already, because a poll during startup may have timed out in its handshake.
     let failures_before = member.metric("ios_tls_handshake_failures_total");
@@ -161,8 +161,8 @@ fn invalid_certificates_are_rejected() {
 #[test]
 fn an_expired_certificate_does_not_replace_a_good_one() {
     let mut member = Member::prepare();
-    member.issue("expired", "ca", P256, -1, "");
-    member.issue("renewed", "ca", P256, 60, "");
+    member.issue("expired", "ca", P256_KEY_COMMAND, -1, "");
+    member.issue("renewed", "ca", P256_KEY_COMMAND, 60, "");
     member.start("good", "ca.crt");
     let days_left = || {
         let expires = member.metric("ios_tls_certificate_expiry_timestamp_seconds");
@@ -181,7 +181,7 @@ fn an_expired_certificate_does_not_replace_a_good_one() {
 fn expensive_handshakes_are_spread_over_many_iterations_of_the_event_loop() {
     const HANDSHAKES: u64 = 32;
     let mut member = Member::prepare();
-    member.issue("p521", "ca", P521, 30, "");
+    member.issue("p521", "ca", P521_KEY_COMMAND, 30, "");
     let root = member.0.root.path().to_owned();
     member.0.edit_config(|config| {
         config

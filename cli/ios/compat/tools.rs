@@ -29,7 +29,7 @@ pub fn tool(name: &str) -> Command {
 
 /// Runs a command that must succeed, and returns its output. The panic message names the install script, because the
 /// command often just checks that a library is installed.
-pub fn require(probe: &mut Command) -> String {
+pub fn require_success(probe: &mut Command) -> String {
     let output = probe.output().unwrap();
     assert!(output.status.success(), "{probe:?} fails. {INSTALL_HINT}\n{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
@@ -40,7 +40,7 @@ pub fn require_root() {
 }
 
 /// The library that gives a process a wrong clock.
-pub fn faketime() -> PathBuf {
+pub fn faketime_library() -> PathBuf {
     let directories = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
     let found = directories.map(|directory| directory.join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file());
     found.unwrap_or_else(|| panic!("faketime is missing. {INSTALL_HINT}"))

@@ -14,7 +14,7 @@ use std::{
 };
 
 /// Each client picks its first endpoint at random, so at least one of this many calls almost surely reaches the victim.
-const CALLS: usize = 8;
+const CALL_COUNT: usize = 8;
 /// Over this link, the backlog of [`write_backlog`] takes three minutes.
 const SLOW_LINK: LinkConditions = LinkConditions {
     delivery: Delivery::Pass,
@@ -97,7 +97,7 @@ impl ClusterWithVictim {
         thread::scope(|scope| {
             for arguments in [&["put", "k", "v"][..], &["get", "first"], &["lease", "grant", "60"]] {
                 scope.spawn(|| {
-                    for _ in 0..CALLS {
+                    for _ in 0..CALL_COUNT {
                         assert_success(&self.etcdctl(&members, arguments).output().unwrap());
                     }
                 });
@@ -116,7 +116,7 @@ impl ClusterWithVictim {
     fn check_watchers_are_served(&self) {
         self.cluster.ios(&["put", "watched", "value"]);
         let members = [self.victim, (self.victim + 1) % 3];
-        for _ in 0..CALLS {
+        for _ in 0..CALL_COUNT {
             let mut watch = Process::start(&mut self.etcdctl(&members, &["watch", "watched", "--rev", "1"]));
             let output = BufReader::new(watch.0.stdout.take().unwrap());
             let first_line = thread::spawn(move || output.lines().next());

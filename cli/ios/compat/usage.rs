@@ -3,7 +3,7 @@
 //! Unlike most tests in `compat`, this test needs no other program. It is here because `.ci/run` runs the `timed_`
 //! tests of `compat` in a separate step.
 
-use crate::fixture::usage::{all_pages, start_cluster_with_keys};
+use crate::fixture::usage::{fetch_all_pages, start_cluster_with_keys};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -17,10 +17,10 @@ fn timed_a_million_keys_are_measured_and_searched_within_a_second() {
         ("/v3/ios/search", search, json!({"pods/namespace-99/deployment-999999": 1})),
     ] {
         let started = Instant::now();
-        let (rows, slowest) = all_pages(&cluster, path, request);
-        let took = started.elapsed();
-        println!("{path}: {took:?}, slowest page {slowest:?}");
+        let (rows, slowest) = fetch_all_pages(&cluster, path, request);
+        let elapsed = started.elapsed();
+        println!("{path}: {elapsed:?}, slowest page {slowest:?}");
         assert_eq!(rows, expected);
-        assert!(took < Duration::from_secs(1) && slowest < Duration::from_millis(100));
+        assert!(elapsed < Duration::from_secs(1) && slowest < Duration::from_millis(100));
     }
 }

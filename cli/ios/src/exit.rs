@@ -73,7 +73,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    pub fn of(error: &MemberError) -> Option<Self> {
+    pub fn of_member_error(error: &MemberError) -> Option<Self> {
         match error {
             MemberError::Refused(rejection) => Self::of_rejection(rejection),
             _ => access_hint(error).map(Self::Tls),
@@ -98,7 +98,7 @@ impl CommandError {
             Some(denial) if self.exit == Exit::Unreachable => {
                 Self { exit: Exit::NotDone, message: format!("not done: {denial}"), cause: Some(Cause::Denied) }
             }
-            _ => Self { cause: self.cause.or(errors.into_iter().filter_map(Cause::of).min()), ..self },
+            _ => Self { cause: self.cause.or(errors.into_iter().filter_map(Cause::of_member_error).min()), ..self },
         }
     }
 

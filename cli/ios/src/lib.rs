@@ -27,7 +27,7 @@ pub use bench::local::TempDir;
 pub use children::program::own_path;
 pub use kv_commands::EtcdClient;
 pub use process::{logging, output, signals, temp_dir};
-pub use server::inspect::problems;
+pub use server::inspect::find_problems;
 
 use arguments::{Arguments, Command, manual};
 use backup::recover;
@@ -50,13 +50,13 @@ pub const UNOPTIMISED_WARNING: &str =
 pub fn main() -> ExitCode {
     allocator::keep_free_memory();
     output::detect_terminals();
-    let result = match etcd::arguments() {
+    let result = match etcd::etcd_flags_if_invoked() {
         Some(flags) => etcd::run(flags),
-        None => run(Arguments::read()).map_err(connection::with_hint),
+        None => run(Arguments::read()).map_err(connection::with_tls_hint),
     };
     let exit = result.unwrap_or_else(|error| {
         if !error.message.is_empty() {
-            output::notice(format_args!("ios: {error}"));
+            output::print_notice(format_args!("ios: {error}"));
         }
         error.exit
     });
@@ -78,7 +78,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     }
     package::adopt_variables(&global, &mut command)?;
     start_tls(&mut global, &mut command)?;
-    let credentials = if command.as_ref().is_none_or(Command::connects) { global.login.apply()? } else { None };
+    let credentials = if command.as_ref().is_none_or(Command::may_connect) { global.login.apply()? } else { None };
     let Some(command) = command else { return repl::run(&global) };
     if global.read.is_some() && !command.accepts_read_mode() {
         return Err(CommandError::new(
@@ -95,7 +95,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Status => status::run(&global),
         Command::Ui(options) => ui::run(&global, &options, credentials),
         Command::Usage(command) => usage::run(&global, &command),
-        Command::Health { probe: Some(address), .. } => health::probe(&global, &address),
+        Command::Health { probe: Some(address), .. } => health::probe_readiness(&global, &address),
         Command::Health { wait, probe: None } => health::run(&global, wait),
         Command::Doctor { security: false } => doctor::run(&global),
         Command::Doctor { security: true } => security_checks::run(&global),
@@ -106,8 +106,8 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Cluster(command) => cluster::run(&global, &command),
         Command::Member(command) => member::run(&global, &command),
         Command::Users(command) => users::run(&global, &command),
-        Command::Bench(Bench::Disk(disk)) => bench::disk(&global, &disk),
-        Command::Bench(Bench::Put(put)) => bench::put(&global, &put),
+        Command::Bench(Bench::Disk(disk)) => bench::measure_disk(&global, &disk),
+        Command::Bench(Bench::Put(put)) => bench::measure_puts(&global, &put),
         Command::Bench(Bench::Run(run)) => bench::run(&global, &run),
         Command::Bench(Bench::Sweep(sweep)) => bench::sweep(&global, &sweep),
         Command::Quorum(arguments) => quorum::run(&global, &arguments),
@@ -118,15 +118,15 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), "ios", &mut script);
-            output::data(&script)?;
+            output::print_bytes(&script)?;
             Ok(Exit::Ok)
         }
         Command::Manual { directory } => manual::run(Arguments::command(), &directory),
         Command::Version => {
             let version = env!("CARGO_PKG_VERSION");
             match global.output {
-                Some(Format::Json) => output::line(serde_json::json!({ "version": version }))?,
-                _ => output::line(format_args!("ios {version}"))?,
+                Some(Format::Json) => output::print_line(serde_json::json!({ "version": version }))?,
+                _ => output::print_line(format_args!("ios {version}"))?,
             }
             Ok(Exit::Ok)
         }
@@ -140,7 +140,9 @@ fn warn_if_unoptimised(command: Option<&Command>) {
     match command {
         _ if !cfg!(debug_assertions) => {}
         Some(Command::Serve(_)) => tracing::warn!("{UNOPTIMISED_WARNING}"),
-        Some(Command::Dev(dev::Dev { action: None, .. }) | Command::Bench(_)) => output::notice(UNOPTIMISED_WARNING),
+        Some(Command::Dev(dev::Dev { action: None, .. }) | Command::Bench(_)) => {
+            output::print_notice(UNOPTIMISED_WARNING)
+        }
         _ => {}
     }
 }
@@ -150,12 +152,12 @@ fn start_tls(global: &mut Global, command: &mut Option<Command>) -> Result<(), C
     let join = match command {
         Some(Command::Serve(serve)) => serve.join.as_mut(),
         // The temporary cluster of a benchmark has no TLS.
-        Some(Command::Bench(_)) if bench::local::is_needed(global) => return Ok(()),
+        Some(Command::Bench(_)) if bench::local::needs_temporary_cluster(global) => return Ok(()),
         // These commands connect to no cluster, so they must work even if the TLS variables point to missing files.
         Some(Command::Dev(_) | Command::Init(_) | Command::Config(_) | Command::Internal(_)) => return Ok(()),
         Some(Command::Tls(_) | Command::Completion { .. } | Command::Version) => return Ok(()),
         _ => None,
     };
     global.tls.strip_schemes(global.endpoints.iter_mut().chain(join))?;
-    client_tls::start(&global.tls)
+    client_tls::load_certificates(&global.tls)
 }

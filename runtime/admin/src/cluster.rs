@@ -104,14 +104,14 @@ impl Cluster {
             // timeout.
             0 => vec![default_addresses[0].to_string()],
             1 => listening,
-            _ => self.members_among(listening),
+            _ => self.responding_addresses(listening),
         }
     }
 
     /// Keeps the addresses at which a member responds, or all addresses if no member responds. Other programs may
     /// listen on these ports too. Their addresses must be left out: the client would take them for members that are
     /// down, and would then decline to use a one-member cluster (see `core/node/src/client/cluster.rs`).
-    fn members_among(&self, listening: Vec<String>) -> Vec<String> {
+    fn responding_addresses(&self, listening: Vec<String>) -> Vec<String> {
         let is_member = |address: &String| {
             send_request(self.at(address), &ClientRequest::new(0, Body::Members), Self::PROBE_TIMEOUT).is_ok()
         };
@@ -144,14 +144,18 @@ mod tests {
         let [member, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let [member_address, other_address] =
             [&member, &other].map(|listener| listener.local_addr().unwrap().to_string());
-        assert_eq!(cluster.members_among(vec![other_address.clone()]).len(), 1, "a silent port may be a hung member");
+        assert_eq!(
+            cluster.responding_addresses(vec![other_address.clone()]).len(),
+            1,
+            "a silent port may be a hung member"
+        );
         let fake_member = std::thread::spawn(move || {
             let (mut socket, _) = member.accept().unwrap();
             let _ = socket.read(&mut [0; 64]).unwrap();
             let response = Encoder::default().encode(&ClientResponse::Done { tag: 0 }).unwrap().concat();
             socket.write_all(&response).unwrap();
         });
-        assert_eq!(cluster.members_among(vec![other_address, member_address.clone()]), [member_address]);
+        assert_eq!(cluster.responding_addresses(vec![other_address, member_address.clone()]), [member_address]);
         fake_member.join().unwrap();
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::{
     Cluster,
-    diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, diagnose, format_duration, hint::Hint, merge_shared},
-    health::{ClusterHealth, NoCommit, no_leader_error},
+    diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, diagnose, format_duration, hint::Hint, merge_cluster_wide},
+    health::{ClusterHealth, TestCommitError, no_leader_error},
     lost_quorum::{lost_quorum, takeover},
     members::{PolledMember, from_overview, leader, statuses},
     survival::ClusterSurvival,
@@ -26,7 +26,7 @@ pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Diagnostic>), Conf
 
 /// The diagnostics that a member shows in its web console. Unlike `ios doctor`, this function makes no test commit,
 /// because viewing a web page must not write to the cluster.
-pub fn examine(overview: &Overview) -> Vec<Value> {
+pub fn console_diagnostics(overview: &Overview) -> Vec<Value> {
     let members = from_overview(overview);
     let has_leader =
         statuses(&members).any(|status| status.leader.is_some_and(|leader_id| status.reachable.contains(&leader_id)));
@@ -38,7 +38,7 @@ pub fn examine(overview: &Overview) -> Vec<Value> {
 /// diagnostic for a permanently lost quorum, if there is one.
 fn all_diagnostics(
     members: &[PolledMember],
-    commit: &Result<Nanos, NoCommit>,
+    commit: &Result<Nanos, TestCommitError>,
     quorum_loss: Option<Diagnostic>,
 ) -> Vec<Diagnostic> {
     let is_taken_over = leader(members).is_none()
@@ -49,7 +49,7 @@ fn all_diagnostics(
             || quorum_loss.is_some() && [MEMBER_DOWN, NO_LEADER.name, LEARNER.name].contains(&diagnostic.name)
     };
     let mut member_diagnostics =
-        merge_shared(diagnose(members).into_iter().filter(|diagnostic| !is_redundant(diagnostic)));
+        merge_cluster_wide(diagnose(members).into_iter().filter(|diagnostic| !is_redundant(diagnostic)));
     for diagnostic in
         member_diagnostics.iter_mut().filter(|diagnostic| quorum_loss.is_some() && diagnostic.name == QUARANTINED.name)
     {
@@ -65,7 +65,7 @@ fn all_diagnostics(
     diagnostics
 }
 
-fn no_commit_diagnostic(members: &[PolledMember], error: &NoCommit) -> Diagnostic {
+fn no_commit_diagnostic(members: &[PolledMember], error: &TestCommitError) -> Diagnostic {
     let name = match leader(members) {
         Some(_) => COMMITS_STALLED.name,
         None if statuses(members).next().is_none() => MEMBER_DOWN,
@@ -90,7 +90,11 @@ fn no_commit_diagnostic(members: &[PolledMember], error: &NoCommit) -> Diagnosti
 }
 
 /// The last line of `ios doctor`: the number of problems, and whether the cluster commits writes.
-pub fn summary(diagnostics: &[Diagnostic], members: &[PolledMember], commit: &Result<Nanos, NoCommit>) -> String {
+pub fn summary(
+    diagnostics: &[Diagnostic],
+    members: &[PolledMember],
+    commit: &Result<Nanos, TestCommitError>,
+) -> String {
     let cluster_state = match (leader(members), commit) {
         (Some(leader), Ok(latency)) => {
             format!("{} leads, and a commit took {}", leader.name(), format_duration(*latency))
@@ -129,18 +133,18 @@ mod tests {
     use super::*;
     use crate::{
         diagnosis::last_resorts_section,
-        sample::{member, silent},
+        sample::{member, unresponsive_member},
     };
     use expect_test::expect;
     use iosdb_core::{NodeId, message::ReportedRole};
 
     #[test]
     fn current_problems_come_first() {
-        let members = [member(0, |report| report.host.durable = false), silent(1)];
+        let members = [member(0, |report| report.host.is_durable = false), unresponsive_member(1)];
         let commit =
-            Err(NoCommit::Leader { leader: "n0".to_owned(), error: iosdb_engine_client::MemberError::TimedOut });
+            Err(TestCommitError::Leader { leader: "n0".to_owned(), error: iosdb_engine_client::MemberError::TimedOut });
         let diagnostics = all_diagnostics(&members, &commit, None);
-        let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.paragraph(&members) + "\n").collect();
+        let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members) + "\n").collect();
         text.push_str(&(summary(&diagnostics, &members, &commit) + "\n"));
         expect![[r#"
             error    cluster: new writes cannot be committed: n0, the leader, does not answer: timed out
@@ -162,12 +166,12 @@ mod tests {
             report.status.leader = None;
             report.status.reachable = vec![NodeId(0)];
         });
-        let mut members = [survivor, silent(1)];
+        let mut members = [survivor, unresponsive_member(1)];
         for member in &mut members {
             member.start.as_mut().unwrap().is_local = false;
         }
         let diagnostics = all_diagnostics(&members, &Err(no_leader_error(&members)), None);
-        let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.paragraph(&members) + "\n").collect();
+        let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members) + "\n").collect();
         text += &last_resorts_section(&diagnostics, &members).unwrap();
         expect![[r#"
             error    cluster: new writes cannot be committed: there is no leader, and 1 of 2 members answer
@@ -188,8 +192,8 @@ mod tests {
 
     #[test]
     fn unreachable_cluster_reports_only_member_down() {
-        let members = [silent(0)];
-        let commit = Err(NoCommit::NoResponse);
+        let members = [unresponsive_member(0)];
+        let commit = Err(TestCommitError::NoResponse);
         let diagnostics = all_diagnostics(&members, &commit, None);
         assert!(diagnostics.iter().all(|diagnostic| diagnostic.name == MEMBER_DOWN), "{diagnostics:?}");
         assert_eq!(summary(&diagnostics, &members, &commit), "2 problems found; members asked: 1; no member answers");

@@ -18,7 +18,7 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
         (None, None) if before.reservations.contains_key(&id) => format!("{id} is no longer reserved"),
         (None, None) => format!("{id} is not a member"),
         (None, Some(new)) => {
-            format!("{id} is a member now, with disk {}{}", short_nonce(new.nonce), placement_suffix(id))
+            format!("{id} is a member now, with disk {}{}", short_directory_id(new.nonce), placement_suffix(id))
         }
         (Some(_), None) if before.leader == Some(id) => {
             format!("{id} has handed over the leadership and is removed; it stops, and its directory may be deleted")
@@ -27,8 +27,8 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
         (Some(old), Some(new)) if old.nonce != new.nonce => {
             format!(
                 "{id}: disk {} replaces disk {}, which may be destroyed",
-                short_nonce(new.nonce),
-                short_nonce(old.nonce)
+                short_directory_id(new.nonce),
+                short_directory_id(old.nonce)
             )
         }
         (Some(_), Some(_)) if edit.add.contains(id) || edit.reserve.contains_key(&id) => {
@@ -46,8 +46,8 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
 
 /// The last eight hexadecimal digits of a disk's nonce (its random id). The first digits would not do, because they are
 /// the same on all disks of a restored cluster.
-pub fn short_nonce(nonce: DataDirectoryId) -> String {
-    format!("{:08x}", nonce.0 as u32)
+pub fn short_directory_id(directory_id: DataDirectoryId) -> String {
+    format!("{:08x}", directory_id.0 as u32)
 }
 
 #[cfg(test)]
@@ -57,6 +57,9 @@ mod tests {
     #[test]
     fn short_nonces_differ_in_a_restored_cluster() {
         let origin = 0xff29_80ec_0000_0000 << 64;
-        assert_eq!([1, 0xabc].map(|random| short_nonce(DataDirectoryId(origin | random))), ["00000001", "00000abc"]);
+        assert_eq!(
+            [1, 0xabc].map(|random| short_directory_id(DataDirectoryId(origin | random))),
+            ["00000001", "00000abc"]
+        );
     }
 }

@@ -99,7 +99,7 @@ fn have_permanent_errors(members: &[PolledMember]) -> bool {
 
 /// Why the test commit has failed.
 #[derive(Debug, thiserror::Error)]
-pub enum NoCommit {
+pub enum TestCommitError {
     #[error("no member answers from here, so the state of the cluster is unknown")]
     NoResponse,
     /// `responding` and `member_count` do not include readers. `readers` is the number of readers that respond.
@@ -119,7 +119,7 @@ pub enum NoCommit {
 pub struct ClusterHealth {
     pub members: Vec<PolledMember>,
     /// Duration of the commit, or why it failed.
-    pub commit: Result<Nanos, NoCommit>,
+    pub commit: Result<Nanos, TestCommitError>,
 }
 
 impl ClusterHealth {
@@ -206,22 +206,22 @@ fn pause(time: Duration) {
 
 /// Opens and closes a session. Neither step changes any data, but both are committed like writes, so a
 /// quorum must store them durably. Returns the duration of the first commit.
-fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> Result<Nanos, NoCommit> {
+fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> Result<Nanos, TestCommitError> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
     let Some((leader, cluster_id)) = found else {
         return Err(no_leader_error(members));
     };
-    let failed = |error| NoCommit::Leader { leader: leader.name(), error };
+    let failed = |error| TestCommitError::Leader { leader: leader.name(), error };
     let register = |address| {
         (address, query_member(cluster_id, cluster.at(address), &ClientRequest::new(0, Body::Register), timeout))
     };
     let mut clock = Clock::default();
     let started = clock.now();
-    let (address, response) = match register(leader.route()) {
+    let (address, response) = match register(leader.queried_address()) {
         // The member through which the leader was reached does not forward requests, so the leader's own address is
         // tried.
         (_, Ok(ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: leader_hint }, .. }))
-            if leader.through.is_some() && leader_hint == leader.node =>
+            if leader.relayed_by.is_some() && leader_hint == leader.node =>
         {
             register(&leader.endpoint)
         }
@@ -240,13 +240,13 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> R
     }
 }
 
-pub(crate) fn no_leader_error(members: &[PolledMember]) -> NoCommit {
+pub(crate) fn no_leader_error(members: &[PolledMember]) -> TestCommitError {
     let votes = |node: &&NodeId| !is_reader(members, **node);
     let responding = statuses(members).map(|status| &status.node).filter(votes).count();
     let readers = statuses(members).count() - responding;
     match statuses(members).map(|status| status.members.iter().filter(votes).count()).max() {
-        None => NoCommit::NoResponse,
-        Some(member_count) => NoCommit::NoLeader { responding, member_count, readers },
+        None => TestCommitError::NoResponse,
+        Some(member_count) => TestCommitError::NoLeader { responding, member_count, readers },
     }
 }
 
@@ -270,7 +270,7 @@ impl HealthLine {
     }
 
     /// The problem, to be printed below the table.
-    pub fn paragraph(&self) -> Option<String> {
+    pub fn to_paragraph(&self) -> Option<String> {
         self.problem.as_ref().map(|problem| format!("{}: {problem}", self.name))
     }
 
@@ -296,12 +296,12 @@ impl HealthLine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::{cluster, member, silent};
+    use crate::sample::{cluster, member, unresponsive_member};
     use iosdb_core::Index;
 
     #[test]
     fn each_line_shows_a_member_and_why_it_is_unhealthy() {
-        let members = vec![member(0, |_| ()), silent(1)];
+        let members = vec![member(0, |_| ()), unresponsive_member(1)];
         let health = ClusterHealth { members, commit: Ok(Nanos::micros(1200)) };
         let lines: Vec<String> = health.lines().iter().map(HealthLine::to_line).collect();
         assert_eq!(lines[0], "n0 127.0.0.1:8080 healthy took=1.0ms");
@@ -329,18 +329,24 @@ mod tests {
                 .unwrap()
                 .starts_with("it has not caught up with index 10")
         );
-        assert!(problem(vec![applied_up_to(9), silent(1)]).unwrap().starts_with("it has stopped answering"));
+        assert!(
+            problem(vec![applied_up_to(9), unresponsive_member(1)]).unwrap().starts_with("it has stopped answering")
+        );
     }
 
     #[test]
     fn the_test_commit_fails_without_a_leader() {
-        let message = test_commit(&cluster(), &[silent(0), member(1, |_| ())], Nanos::secs(1)).unwrap_err().to_string();
+        let message = test_commit(&cluster(), &[unresponsive_member(0), member(1, |_| ())], Nanos::secs(1))
+            .unwrap_err()
+            .to_string();
         assert_eq!(message, "new writes cannot be committed: there is no leader, and 1 of 2 members answer");
     }
 
     #[test]
     fn unreachable_cluster_has_unknown_state() {
-        let message = test_commit(&cluster(), &[silent(0), silent(1)], Nanos::secs(1)).unwrap_err().to_string();
+        let message = test_commit(&cluster(), &[unresponsive_member(0), unresponsive_member(1)], Nanos::secs(1))
+            .unwrap_err()
+            .to_string();
         assert_eq!(message, "no member answers from here, so the state of the cluster is unknown");
     }
 }

@@ -7,7 +7,7 @@ use crate::{
         hint::{Hint, is_new_cluster, recover},
     },
     members::{PolledMember, StartInfo, is_embedded, is_reader, leader, member_names, statuses},
-    serve_command::{Manager, pod_of},
+    serve_command::{ProcessManager, stateful_set_pod},
 };
 use iosdb_config::{
     ClusterFile,
@@ -19,7 +19,7 @@ use iosdb_core::{
 };
 use iosdb_net::names::{host_of, is_loopback};
 
-const FIND_DISKS: &str = "keep every directory, and look for the lost disks. If one can still be read, start its \
+const FIND_DISKS_HINT: &str = "keep every directory, and look for the lost disks. If one can still be read, start its \
     member with it, on another machine if necessary";
 
 /// The diagnostic for a permanently lost quorum. A member counts as lost only if its data directory is known to be
@@ -87,10 +87,10 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
     let should_combine = !sealed.is_empty() || !is_embedded(members) && combining_saves_more(members, quorums);
     match takeover(members).filter(|_| !should_combine) {
         Some(takeover) => {
-            Some(diagnostic(&cause, FIND_DISKS, takeover.prefixed_with("if no newer disk can be brought back,")))
+            Some(diagnostic(&cause, FIND_DISKS_HINT, takeover.prefixed_with("if no newer disk can be brought back,")))
         }
         None if members.iter().all(|member| member.lacks_data() || member.response.is_ok())
-            && freshest(members).is_none() =>
+            && freshest_survivor(members).is_none() =>
         {
             None
         }
@@ -102,32 +102,33 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
 fn survivors(members: &[PolledMember]) -> impl Iterator<Item = (&PolledMember, &Status)> {
     let responding =
         members.iter().filter_map(|member| Some((member, member.status().filter(|status| status.cluster.is_some())?)));
-    responding.filter(|(member, _)| member.quarantine().is_none_or(|reason| reason.mark().is_some()))
+    responding.filter(|(member, _)| member.quarantine().is_none_or(|reason| reason.marker_incarnation().is_some()))
 }
 
 /// The survivor with the most recent log. In a tie, a member that takes part in consensus is preferred.
-fn freshest(members: &[PolledMember]) -> Option<(&PolledMember, &Status)> {
+fn freshest_survivor(members: &[PolledMember]) -> Option<(&PolledMember, &Status)> {
     let takes_part = |status: &Status| !matches!(status.role, ReportedRole::Quarantined | ReportedRole::Learner);
     survivors(members).max_by_key(|(_, status)| {
-        (status.commit_index, status.last, takes_part(status), !is_reader(members, status.node))
+        (status.commit_index, status.last_index, takes_part(status), !is_reader(members, status.node))
     })
 }
 
 /// Whether combining all surviving disks saves more than a takeover by the freshest one. It does if another disk may
 /// have writes that the freshest lacks, or if only the disks together are certain to have every committed write.
 fn combining_saves_more(members: &[PolledMember], quorums: &QuorumSystem) -> bool {
-    let Some((_, best)) = freshest(members) else { return true };
+    let Some((_, best)) = freshest_survivor(members) else { return true };
     let voters = survivors(members)
         .filter(|(_, status)| !matches!(status.role, ReportedRole::Quarantined | ReportedRole::Learner));
     let is_complete = |disks| !quorums.has_phase2_quorum(quorums.members().difference(disks));
     survivors(members).any(|(_, other)| {
-        other.last > best.last || other.node != best.node && (best.log_incomplete || best.unknown > 0)
+        other.last_index > best.last_index
+            || other.node != best.node && (best.log_incomplete || best.unreadable_entries > 0)
     }) || is_complete(voters.map(|(_, status)| status.node).collect()) && !is_complete(NodeSet::only(best.node))
 }
 
 /// The procedure that continues the cluster from the freshest disk alone.
 pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
-    let (member, status) = freshest(members)?;
+    let (member, status) = freshest_survivor(members)?;
     let voters = status.members.iter().copied().filter(|id| !is_reader(members, *id));
     let dead = member_names(voters.filter(|id| *id != status.node || status.role == ReportedRole::Learner).collect());
     let options = if dead.is_empty() { "--accept-loss".to_owned() } else { format!("--accept-loss --dead {dead}") };
@@ -141,7 +142,7 @@ pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
             LastResort::at(member, &text, [start.startup_options.stop.clone(), takeover, start.command()])
         }
         Some(start) if start.has_etcd_flags() => format!("{text}: start it once with --force-new-cluster").into(),
-        Some(start) => match pod_of(&start.startup_options.client) {
+        Some(start) => match stateful_set_pod(&start.startup_options.client) {
             Some((kubectl, pod)) => {
                 let set = pod.rsplit_once('-').map_or(&*pod, |(set, _)| set);
                 let id = status.node.0;
@@ -170,7 +171,7 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
     let survivors: Vec<_> = survivors.filter_map(|member| Some((member, member.start.as_ref()?))).collect();
     if survivors.is_empty() || survivors.iter().any(|(_, start)| start.startup_options.stop.is_empty()) {
         text += " Stop their members, mount their volumes in one container or machine, and follow `ios recover --help`";
-        return diagnostic(cause, FIND_DISKS, text.into());
+        return diagnostic(cause, FIND_DISKS_HINT, text.into());
     }
     let machine_comment = |member: &PolledMember| match member.machine_suffix().replace("its machine, ", "") {
         suffix if suffix.is_empty() => suffix,
@@ -189,7 +190,7 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
     };
     let seal = |survivor @ (member, start): &(&PolledMember, &StartInfo)| {
         let seal = recover(survivor, format!("seal {}", quoted(&start.startup_options.data)));
-        let may_run = member.is_connected || start.manager() == Manager::Systemd;
+        let may_run = member.is_connected || start.manager() == ProcessManager::Systemd;
         let stop = may_run.then(|| format!("{}{}", start.startup_options.stop, machine_comment(member)));
         stop.into_iter().chain([seal])
     };
@@ -222,7 +223,7 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
         disks.push(disk);
     }
     commands.push(recover(&survivors[0], format!("build {} --to recovered.ios", disks.join(" "))));
-    diagnostic(cause, FIND_DISKS, LastResort { text: text + " Each command says what comes next", commands })
+    diagnostic(cause, FIND_DISKS_HINT, LastResort { text: text + " Each command says what comes next", commands })
 }
 
 /// The host to pass to ssh: the host in the member's `endpoint`, because other machines may not be able to resolve the
@@ -235,12 +236,12 @@ fn ssh_host<'a>(endpoint: &'a str, machine: &'a str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::{member, silent};
+    use crate::sample::{member, unresponsive_member};
     use iosdb_core::NodeId;
 
     #[test]
     fn surviving_disks_are_sealed_on_their_machines() {
-        let mut members = [silent(0), member(1, |_| ()), member(2, |_| ())];
+        let mut members = [unresponsive_member(0), member(1, |_| ()), member(2, |_| ())];
         members[0].start.as_mut().unwrap().is_blank = true;
         members[1].start.as_mut().unwrap().startup_options.data.push('/');
         members[2].endpoint = "127.0.0.1:7200".to_owned();

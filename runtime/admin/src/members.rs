@@ -4,11 +4,11 @@ use crate::{
     Cluster,
     access::access_hint,
     package,
-    serve_command::{Manager, pod_of},
+    serve_command::{ProcessManager, stateful_set_pod},
 };
 use iosdb_config::{
     ClusterFile, ConfigError,
-    shell_commands::{as_user, machine},
+    shell_commands::{command_as_user, host_name},
 };
 use iosdb_core::{
     ClusterId, Epoch, Nanos, NodeId, NodeSet, Placement, Time, UnixTime,
@@ -27,7 +27,7 @@ use iosdb_net::{
     names,
 };
 use iosdb_server::{
-    Directory, Owner, Silence,
+    Directory, NoReplyReason, Owner,
     overview::{Overview, OverviewReply},
 };
 use std::{collections::BTreeSet, net::UdpSocket, path::Path};
@@ -41,11 +41,11 @@ pub struct PolledMember {
     pub endpoint: String,
     /// The endpoint of the member that relayed the report, if it was relayed. In that case, `endpoint` may be
     /// unreachable from this machine.
-    pub through: Option<String>,
+    pub relayed_by: Option<String>,
     /// The member's id. If it did not respond, this is the id that other members associate with its address.
     pub node: Option<NodeId>,
     /// The member's report, or the reason why there is none.
-    pub response: Result<Report, NoReport>,
+    pub response: Result<Report, ReportError>,
     /// Duration of the request.
     pub latency: Nanos,
     /// How far the member's clock is ahead of this machine's, in nanoseconds. The measurement is off by at most half of
@@ -59,7 +59,7 @@ pub struct PolledMember {
 
 /// Why there is no report from a member.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum NoReport {
+pub enum ReportError {
     #[error("{}", without_errno(.0))]
     Failed(#[from] MemberError),
     /// The member that ran the cluster-wide query has no connection to this member.
@@ -79,11 +79,11 @@ pub struct StartInfo {
 }
 
 /// The cluster's time of day, from the first endpoint that responds and knows it.
-pub fn time_of_day(cluster: &Cluster) -> Result<Option<UnixTime>, ConfigError> {
+pub fn wall_clock_time(cluster: &Cluster) -> Result<Option<UnixTime>, ConfigError> {
     let request = ClientRequest::new(1, Admin::Status);
     let timeout = cluster.member_timeout();
     Ok(cluster.addresses()?.iter().find_map(|endpoint| match send_request(cluster.at(endpoint), &request, timeout) {
-        Ok(ClientResponse::Status { status, .. }) => Some(status.time_of_day).filter(|time| time.is_known()),
+        Ok(ClientResponse::Status { status, .. }) => Some(status.wall_clock_time).filter(|time| time.is_known()),
         _ => None,
     }))
 }
@@ -95,18 +95,18 @@ impl StartInfo {
         let has_local_address =
             || names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
         let is_local =
-            [&machine(), names::host_of(endpoint)].contains(&startup_options.machine.as_str()) && has_local_address();
+            [&host_name(), names::host_of(endpoint)].contains(&startup_options.machine.as_str()) && has_local_address();
         let is_blank = is_local && Directory::is_blank(Path::new(&startup_options.data)).unwrap_or(false);
         Self { startup_options: startup_options.clone(), is_local, is_blank }
     }
 
-    pub fn manager(&self) -> Manager {
-        Manager::of(&self.startup_options)
+    pub fn manager(&self) -> ProcessManager {
+        ProcessManager::of(&self.startup_options)
     }
 
     /// If the member runs under systemd: the command `systemctl` with its options, and the member's unit.
     pub fn service(&self) -> Option<(&str, &str)> {
-        self.startup_options.start.split_once(" restart ").filter(|_| self.manager() == Manager::Systemd)
+        self.startup_options.start.split_once(" restart ").filter(|_| self.manager() == ProcessManager::Systemd)
     }
 
     pub fn has_etcd_flags(&self) -> bool {
@@ -123,10 +123,10 @@ impl StartInfo {
     /// of the member's files, so that a restart gives the member no privileges.
     pub fn command(&self) -> String {
         let StartupOptions { start, data, .. } = &self.startup_options;
-        let owner = (self.is_local && self.manager() == Manager::Shell)
+        let owner = (self.is_local && self.manager() == ProcessManager::Shell)
             .then(|| Owner::of_files_as_root(Path::new(data)))
             .flatten();
-        owner.map_or_else(|| start.clone(), |owner| as_user(owner, start))
+        owner.map_or_else(|| start.clone(), |owner| command_as_user(owner, start))
     }
 }
 
@@ -141,17 +141,17 @@ pub fn query_reachable(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigErr
     let mut members = Vec::new();
     let mut queried = BTreeSet::new();
     while let Some((endpoint, member)) = race.next() {
-        if let (Ok(Report { status, client_addresses, .. }), None) = (&member.response, &member.through) {
+        if let (Ok(Report { status, client_addresses, .. }), None) = (&member.response, &member.relayed_by) {
             queried.insert((status.cluster, status.node));
             for &node in status.reachable.iter().filter(|node| queried.insert((status.cluster, **node))) {
                 let address = client_addresses.get(&node).unwrap_or(&endpoint).clone();
                 let cluster = cluster.clone();
-                race.add(endpoint.clone(), move |through| {
-                    PolledMember::query_through(through, node, address, &cluster)
+                race.add(endpoint.clone(), move |relayed_by| {
+                    PolledMember::query_through(relayed_by, node, address, &cluster)
                 });
             }
         }
-        members.extend(Some(member).filter(|member| member.response.is_ok() || member.through.is_none()));
+        members.extend(Some(member).filter(|member| member.response.is_ok() || member.relayed_by.is_none()));
         let responded: BTreeSet<_> = members.iter().filter_map(PolledMember::identity).collect();
         let is_complete =
             |status: &Status| status.members.iter().all(|node| responded.contains(&(status.cluster, *node)));
@@ -159,7 +159,8 @@ pub fn query_reachable(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigErr
             race.finish_within(STRAGGLER_TIMEOUT);
         }
     }
-    let (mut members, mut relayed): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.through.is_none());
+    let (mut members, mut relayed): (Vec<_>, Vec<_>) =
+        members.into_iter().partition(|member| member.relayed_by.is_none());
     members.sort_by_key(|member| endpoints.iter().position(|endpoint| *endpoint == member.endpoint));
     // A relayed report is dropped if the member has responded directly. It is also dropped if the member rejects this
     // client, because the report would hide that error.
@@ -212,7 +213,7 @@ pub fn query_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     members.sort_by_key(|member| (member.node.is_none(), member.node));
     let starts: Vec<Option<StartInfo>> = members
         .iter()
-        .map(|member| find_start(&members, member).or_else(|| infer_start(cluster, &members, member)))
+        .map(|member| find_start_info(&members, member).or_else(|| infer_start_info(cluster, &members, member)))
         .collect();
     members.iter_mut().zip(starts).for_each(|(member, start)| member.start = start);
     Ok(members)
@@ -228,11 +229,13 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
     let midpoint_ns = own_report.host.unix_ns.saturating_sub(latency.0 / 2);
     let is_reachable_by_others =
         |node| overview.members.values().flatten().any(|other| other.report.status.reachable.contains(&node));
-    let member = |(&node, result): (&NodeId, &Result<OverviewReply, Silence>)| {
+    let member = |(&node, result): (&NodeId, &Result<OverviewReply, NoReplyReason>)| {
         let response = match result {
             Ok(reply) => Ok(reply.report.clone()),
-            Err(Silence::Timeout) => Err(MemberError::TimedOut.into()),
-            Err(Silence::NoLink) if !is_reachable_by_others(node) => Err(NoReport::NoLink(own_report.status.node)),
+            Err(NoReplyReason::Timeout) => Err(MemberError::TimedOut.into()),
+            Err(NoReplyReason::NoLink) if !is_reachable_by_others(node) => {
+                Err(ReportError::NoLink(own_report.status.node))
+            }
             Err(_) => return None,
         };
         let startup_options =
@@ -240,7 +243,7 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
         Some(PolledMember {
             endpoint: own_report.client_addresses.get(&node).cloned().unwrap_or_default(),
             node: Some(node),
-            through: None,
+            relayed_by: None,
             clock_offset_ns: response.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64),
             response,
             latency,
@@ -256,7 +259,7 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
 }
 
 /// How a member was started, from its own report or that of another member.
-fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
+fn find_start_info(members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
     let node = member.node?;
     let others = members.iter().filter_map(|other| other.response.as_ref().ok());
     let mut reports = member.response.as_ref().ok().into_iter().chain(others);
@@ -268,14 +271,14 @@ fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartIn
 
 /// Infers how a member was started if no report says so. That happens because a member forgets the startup options of
 /// its peers when it restarts. The inference works for the package and the Helm chart, whose members all start alike.
-fn infer_start(cluster: &Cluster, members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
+fn infer_start_info(cluster: &Cluster, members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
     member.node?;
     let reports = members.iter().filter_map(|other| other.response.as_ref().ok());
     let is_packaged = match reports.flat_map(|report| report.member_startup_options.values()).next() {
-        Some(other) => Manager::of(other) == Manager::Systemd && other.data == package::DATA,
+        Some(other) => ProcessManager::of(other) == ProcessManager::Systemd && other.data == package::DATA,
         None => package::is_service(cluster.config.as_deref(), Path::new(package::DATA)),
     };
-    let (machine, start, stop) = match pod_of(&member.endpoint) {
+    let (machine, start, stop) = match stateful_set_pod(&member.endpoint) {
         Some((kubectl, pod)) => (pod.clone(), format!("{kubectl} delete pod {pod}"), ""),
         None if is_packaged => (names::host_of(&member.endpoint).into(), package::RESTART.into(), package::STOP),
         None => return None,
@@ -323,10 +326,10 @@ impl PolledMember {
         Self::query_with(Admin::Report.into(), endpoint, cluster)
     }
 
-    /// Requests the report of `node`, whose own address is `endpoint`, by way of the member at `through`.
-    fn query_through(through: &str, node: NodeId, endpoint: String, cluster: &Cluster) -> Self {
-        let relayed = Self::query_with(Admin::Report.at(node), through.to_owned(), cluster);
-        Self { endpoint, through: Some(through.to_owned()), ..relayed }
+    /// Requests the report of `node`, whose own address is `endpoint`, by way of the member at `relayed_by`.
+    fn query_through(relayed_by: &str, node: NodeId, endpoint: String, cluster: &Cluster) -> Self {
+        let relayed = Self::query_with(Admin::Report.relay_to(node), relayed_by.to_owned(), cluster);
+        Self { endpoint, relayed_by: Some(relayed_by.to_owned()), ..relayed }
     }
 
     fn query_with(request: Body, endpoint: String, cluster: &Cluster) -> Self {
@@ -346,12 +349,12 @@ impl PolledMember {
         let clock_offset_ns =
             response.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64);
         let node = response.as_ref().ok().map(|report| report.status.node);
-        Self { endpoint, through: None, node, response, latency, clock_offset_ns, is_connected, start: None }
+        Self { endpoint, relayed_by: None, node, response, latency, clock_offset_ns, is_connected, start: None }
     }
 
     /// The error of the request to this member.
     pub fn error(&self) -> Option<&MemberError> {
-        if let Err(NoReport::Failed(error)) = &self.response { Some(error) } else { None }
+        if let Err(ReportError::Failed(error)) = &self.response { Some(error) } else { None }
     }
 
     /// Whether the member runs with an empty data directory, and waits for a cluster to join.
@@ -368,7 +371,7 @@ impl PolledMember {
         self.response.as_ref().ok()?.quarantine.as_ref()
     }
 
-    pub fn manager(&self) -> Option<Manager> {
+    pub fn manager(&self) -> Option<ProcessManager> {
         self.start.as_ref().map(StartInfo::manager)
     }
 
@@ -392,13 +395,13 @@ impl PolledMember {
     /// Requests a fresh report from this member.
     pub fn request_again(&self, cluster: &Cluster) -> Self {
         // The request names the member, because a load balancer may route each connection to a different one.
-        let request = self.node.map_or(Admin::Report.into(), |node| Admin::Report.at(node));
-        Self::query_with(request, self.route().to_owned(), cluster)
+        let request = self.node.map_or(Admin::Report.into(), |node| Admin::Report.relay_to(node));
+        Self::query_with(request, self.queried_address().to_owned(), cluster)
     }
 
     /// The address at which the report was obtained.
-    pub fn route(&self) -> &str {
-        self.through.as_ref().unwrap_or(&self.endpoint)
+    pub fn queried_address(&self) -> &str {
+        self.relayed_by.as_ref().unwrap_or(&self.endpoint)
     }
 
     fn identity(&self) -> Option<(Option<ClusterId>, NodeId)> {
@@ -411,8 +414,8 @@ impl PolledMember {
         let Some(start) = &self.start else { return String::new() };
         let StartupOptions { machine, start: command, .. } = &start.startup_options;
         match start.manager() {
-            Manager::Systemd if !command.contains(" --user ") => format!(" as root on its machine, {machine}"),
-            Manager::Systemd | Manager::Shell if !start.is_local => format!(" on its machine, {machine}"),
+            ProcessManager::Systemd if !command.contains(" --user ") => format!(" as root on its machine, {machine}"),
+            ProcessManager::Systemd | ProcessManager::Shell if !start.is_local => format!(" on its machine, {machine}"),
             _ => String::new(),
         }
     }
@@ -441,13 +444,13 @@ pub fn statuses(members: &[PolledMember]) -> impl Iterator<Item = &Status> {
 /// Whether the members are applications that embed the engine with their own service. Commands of the store's server,
 /// such as `ios serve`, do not apply to them.
 pub fn is_embedded(members: &[PolledMember]) -> bool {
-    members.iter().any(|member| member.response.as_ref().is_ok_and(|report| report.program.is_some()))
+    members.iter().any(|member| member.response.as_ref().is_ok_and(|report| report.service_versions.is_some()))
 }
 
 /// The leader of `cluster`. If several members claim to lead, the one with the highest view.
 pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&PolledMember> {
-    let leads = |status: &&Status| status.role == ReportedRole::Leader && status.cluster == Some(cluster);
-    let view = |member: &&PolledMember| member.status().filter(leads).map(|status| status.view);
+    let is_leader = |status: &&Status| status.role == ReportedRole::Leader && status.cluster == Some(cluster);
+    let view = |member: &&PolledMember| member.status().filter(is_leader).map(|status| status.view);
     members.iter().filter(|member| view(member).is_some()).max_by_key(view)
 }
 

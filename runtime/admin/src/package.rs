@@ -12,20 +12,20 @@ pub const RESTART: &str = "systemctl restart ios";
 pub const ENABLE: &str = "systemctl enable --now ios";
 
 /// Whether `config` is the configuration file of an installed package.
-pub fn is_config(config: Option<&Path>) -> bool {
-    config.is_some_and(|path| is_same(path, CONFIG)) && Path::new(MEMBER_VARIABLES).exists()
+pub fn is_packaged_config(config: Option<&Path>) -> bool {
+    config.is_some_and(|path| is_same_path(path, CONFIG)) && Path::new(MEMBER_VARIABLES).exists()
 }
 
-pub fn is_data(data: &Path) -> bool {
-    is_same(data, DATA)
+pub fn is_packaged_data_dir(data: &Path) -> bool {
+    is_same_path(data, DATA)
 }
 
 /// Whether the package's service runs the member with these files.
 pub fn is_service(config: Option<&Path>, data: &Path) -> bool {
-    is_config(config) && is_data(data) && Path::new("/run/systemd/system").exists()
+    is_packaged_config(config) && is_packaged_data_dir(data) && Path::new("/run/systemd/system").exists()
 }
 
-fn is_same(path: &Path, known: &str) -> bool {
+fn is_same_path(path: &Path, known: &str) -> bool {
     path == Path::new(known)
         || path.canonicalize().is_ok_and(|canonical| Path::new(known).canonicalize().ok() == Some(canonical))
 }

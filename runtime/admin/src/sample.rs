@@ -38,20 +38,20 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         reachable: nodes.clone(),
         commit_index: Index(10),
         applied: Index(10),
-        last: Index(10),
+        last_index: Index(10),
         revision: Revision(8),
         state_hash: 1,
         sessions: 2,
         log_time: Time(5),
-        time_of_day: Default::default(),
-        unknown: 0,
+        wall_clock_time: Default::default(),
+        unreadable_entries: 0,
         log_incomplete: false,
         timeout: Nanos::millis(500),
     };
     let host = Host {
         version: "0.1.0".to_owned(),
         uptime: Nanos::secs(100),
-        durable: true,
+        is_durable: true,
         sync_p99: Nanos::micros(500),
         disk: Utilization { used: 90 << 30, limit: 100 << 30 },
         ..Host::default()
@@ -69,9 +69,9 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         scrub: Default::default(),
         status,
         client_addresses,
-        queued: Utilization::default(),
-        kept: Utilization::default(),
-        kept_bytes: Utilization::default(),
+        queued_commands: Utilization::default(),
+        log_entries: Utilization::default(),
+        log_bytes: Utilization::default(),
         lag: Some(0),
         behind_for: Nanos::ZERO,
         is_catching_up: false,
@@ -83,7 +83,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
     change(&mut report);
     PolledMember {
         endpoint: endpoint(id),
-        through: None,
+        relayed_by: None,
         node: Some(NodeId(id)),
         response: Ok(report),
         latency: Nanos::millis(1),
@@ -94,10 +94,10 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
 }
 
 /// A member that does not respond.
-pub fn silent(id: u8) -> PolledMember {
+pub fn unresponsive_member(id: u8) -> PolledMember {
     PolledMember {
         endpoint: endpoint(id),
-        through: None,
+        relayed_by: None,
         node: Some(NodeId(id)),
         response: Err(iosdb_engine_client::MemberError::from(std::io::Error::other("refused")).into()),
         latency: Nanos::ZERO,

@@ -70,7 +70,7 @@ pub fn check_members(
     let mut all_checks = Vec::new();
     for member in members {
         let polled = polled.iter().find(|polled| polled.node == Some(member.id));
-        let files = match (polled.and_then(local_data), polled.and_then(PolledMember::access_error)) {
+        let files = match (polled.and_then(local_data_directory), polled.and_then(PolledMember::access_error)) {
             (Some(data), _) => match file {
                 Some(file) => file_checks(file, member.id, data),
                 None => vec![("-", "the member's files are private", Verdict::Unknown("add --config FILE".to_owned()))],
@@ -80,7 +80,7 @@ pub fn check_members(
         };
         let report = polled.and_then(|polled| polled.response.as_ref().ok());
         let listeners = report.map(|report| &report.host.listeners[..]);
-        let mut ports = port_checks(member, listeners, anonymous_tls, timeout);
+        let mut ports = check_ports(member, listeners, anonymous_tls, timeout);
         if polled
             .and_then(|polled| polled.response.as_ref().ok()?.host.certificate.as_ref())
             .is_some_and(|certificate| certificate.has_anonymous_peers)
@@ -128,7 +128,7 @@ fn login_check(member: Option<&PolledMember>) -> Check {
 }
 
 /// The data directory of a member, if it runs on this machine and has a configuration file that names its key files.
-fn local_data(member: &PolledMember) -> Option<&Path> {
+fn local_data_directory(member: &PolledMember) -> Option<&Path> {
     member
         .start
         .as_ref()
@@ -136,7 +136,7 @@ fn local_data(member: &PolledMember) -> Option<&Path> {
         .map(|start| Path::new(&start.startup_options.data))
 }
 
-fn port_checks(
+fn check_ports(
     member: &MemberConfig,
     listeners: Option<&[ListenerReport]>,
     anonymous_tls: Option<&Tls>,

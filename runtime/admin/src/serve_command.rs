@@ -6,7 +6,7 @@
 use crate::package;
 use iosdb_config::{
     Listen,
-    shell_commands::{absolute_text, machine, program, quoted},
+    shell_commands::{absolute_text, host_name, program, quoted},
 };
 use iosdb_core::{NodeId, message::StartupOptions};
 use std::{env, fs, path::Path};
@@ -95,9 +95,9 @@ fn forces_new_cluster(argument: &str) -> bool {
 }
 
 fn describe(command: String, config: String, data: &Path, client: String) -> Option<StartupOptions> {
-    let machine = machine();
+    let machine = host_name();
     let process = std::process::id();
-    let (start, stop) = match (systemctl("restart").zip(systemctl("stop")), pod_of(&client)) {
+    let (start, stop) = match (systemctl("restart").zip(systemctl("stop")), stateful_set_pod(&client)) {
         (Some(commands), _) => commands,
         (_, Some((kubectl, pod))) if pod == machine => (format!("{kubectl} delete pod {pod}"), String::new()),
         _ if process == 1 => Default::default(),
@@ -108,14 +108,14 @@ fn describe(command: String, config: String, data: &Path, client: String) -> Opt
 }
 
 /// `kubectl` with a namespace, and the name of a pod, if `address` is that of a pod in a StatefulSet.
-pub(crate) fn pod_of(address: &str) -> Option<(String, String)> {
+pub(crate) fn stateful_set_pod(address: &str) -> Option<(String, String)> {
     let [pod, _service, namespace, "svc", ..] = address.split(['.', ':']).collect::<Vec<_>>()[..] else { return None };
     Some((format!("kubectl -n {}", quoted(namespace)), quoted(pod)))
 }
 
 /// What starts and stops a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Manager {
+pub enum ProcessManager {
     Shell,
     Systemd,
     StatefulSet,
@@ -123,7 +123,7 @@ pub enum Manager {
     Container,
 }
 
-impl Manager {
+impl ProcessManager {
     pub fn of(startup_options: &StartupOptions) -> Self {
         match startup_options.start.split_whitespace().next() {
             Some("systemctl") => Self::Systemd,

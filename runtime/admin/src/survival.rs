@@ -73,8 +73,9 @@ impl ClusterSurvival {
     pub fn diagnostic(&self) -> Option<Diagnostic> {
         let survival = self.layout.survival(NodeSet::EMPTY);
         let spec = self.layout.configuration.spec();
-        (survival.failures() == 0 && spec.members.len() > 1).then(|| {
-            let description = format!("it survives no failure: the loss of {} would stop it", survival.stopping);
+        (survival.tolerated_failures() == 0 && spec.members.len() > 1).then(|| {
+            let description =
+                format!("it survives no failure: the loss of {} would stop it", survival.smallest_outage_set);
             let next_step = format!(
                 "its voters are {}, with the quorum system {}; a majority of three survives one failure",
                 member_names(spec.voters()),
@@ -89,14 +90,15 @@ impl ClusterSurvival {
     pub fn notes(&self) -> Vec<String> {
         let lost = self.lost();
         let survival = self.layout.survival(self.lost());
-        match (self.layout.impact(lost).progress, self.leader) {
-            (Progress::GoesOn, _) => {}
+        match (self.layout.impact_of_losing(lost).progress, self.leader) {
+            (Progress::Continues, _) => {}
             (Progress::UntilElection, Some(leader)) => {
                 return vec![format!("the cluster cannot elect another leader, so do not restart {leader}")];
             }
             _ => return Vec::new(),
         }
-        let is_used_up = survival.failures() == 0 && self.layout.survival(NodeSet::EMPTY).failures() > 0;
+        let is_used_up =
+            survival.tolerated_failures() == 0 && self.layout.survival(NodeSet::EMPTY).tolerated_failures() > 0;
         let zones = survival.zones_where(|fate| !fate.stays_available());
         let notes = [
             is_used_up.then(|| "the cluster survives no further failure".to_owned()),
@@ -123,7 +125,7 @@ fn usable_report<'a>(report: Option<&'a Report>, leader: Option<&Report>) -> Res
 }
 
 /// Describes how `change` would reduce the cluster's fault tolerance. `None` if it would not.
-pub fn shortfall(membership: &Membership, change: &Change) -> Option<String> {
+pub fn fault_tolerance_loss(membership: &Membership, change: &Change) -> Option<String> {
     // Both layouts use the new zone labels, because relabeling does not move a machine. A change may list no addresses,
     // so the current ones serve as defaults.
     let current_addresses = membership.voters.iter().map(|(id, entry)| (id, &entry.addresses));
@@ -137,7 +139,7 @@ pub fn shortfall(membership: &Membership, change: &Change) -> Option<String> {
         *id != membership.node && membership.voters[id].silent.is_none_or(|silence| silence > SILENCE_MAX)
     };
     let down: NodeSet = membership.voters.keys().copied().filter(is_down).collect();
-    let [failures_before, failures_after] = [&before, &after].map(|layout| layout.survival(down).failures());
+    let [failures_before, failures_after] = [&before, &after].map(|layout| layout.survival(down).tolerated_failures());
     let describe_while_down =
         || format!("the cluster would survive fewer failures while {} does not answer", member_names(down));
     after.describe_regression_from(&before).or_else(|| (failures_after < failures_before).then(describe_while_down))
@@ -145,7 +147,7 @@ pub fn shortfall(membership: &Membership, change: &Change) -> Option<String> {
 
 /// Rejects a change that would reduce the cluster's fault tolerance, unless `force` is set.
 pub fn check_survival(membership: &Membership, change: &Change, force: bool) -> Result<(), String> {
-    shortfall(membership, change)
+    fault_tolerance_loss(membership, change)
         .filter(|_| !force)
         .map_or(Ok(()), |reason| Err(format!("{reason}; --force accepts that")))
 }

@@ -1,13 +1,13 @@
 //! Loads the state of a store from a single backup, from the newest backup in a directory, or from an archive.
 
 use crate::{
-    error::{BackupError, Defect, Mistake},
+    error::{BackupError, Defect, UsageError},
     file::{self, Backup},
     input::{self, Decryption},
     location::Location,
-    notice::{Notice, Notify},
-    series::{DIRECTORY_SERIES, Dated, date_of},
-    timeline::{continues, extent, timelines},
+    notice::{Notice, NoticeHandler},
+    series::{DIRECTORY_SERIES, SeriesFile, format_date},
+    timeline::{covered_period, may_succeed_timeline, timeline_catalogs},
 };
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationSpec, Nanos, UnixTime,
@@ -16,7 +16,7 @@ use iosdb_core::{
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Keys,
-    archive::{Catalog, Object, Period, Plan, Replay, Uncovered, Until},
+    archive::{Catalog, NotRestorable, Object, Period, Plan, Replay, ReplayLimit},
     files::backup::utc,
 };
 use std::{collections::BTreeSet, io::Read, path::Path};
@@ -33,39 +33,40 @@ const CLOCK_TOLERANCE: Nanos = Nanos::secs(60);
 pub struct Archive {
     pub location: Location,
     /// One catalog for each cluster that `ios backup --follow` has archived here, oldest first.
-    pub(crate) timelines: Vec<Catalog>,
+    pub(crate) timeline_catalogs: Vec<Catalog>,
     /// If set, only the files of this cluster are used.
-    chosen: Option<ClusterId>,
+    selected_cluster: Option<ClusterId>,
     /// The plain backups in the directory, oldest first. A plain backup is one that is not part of an archive.
-    pub(crate) backups: Vec<Dated>,
+    pub(crate) backups: Vec<SeriesFile>,
     /// The configuration of the cluster that will use the restored state.
     pub configuration: Configuration,
     decryption: Decryption,
-    notify: Notify,
+    notify: NoticeHandler,
 }
 
 impl Archive {
     pub fn open(
         target: &Path,
-        chosen: Option<ClusterId>,
+        selected_cluster: Option<ClusterId>,
         decryption: Decryption,
-        notify: Notify,
+        notify: NoticeHandler,
     ) -> Result<Self, BackupError> {
         let location = Location::of(target)?;
         let names = if location.is_directory() { location.list()? } else { Vec::new() };
-        let mut timelines = timelines(&names);
-        let mut backups = Dated::all(Path::new(DIRECTORY_SERIES), &names);
-        if let Some(chosen) = chosen {
-            timelines.retain(|timeline| timeline.cluster == chosen);
-            backups.retain(|file| file.cluster == Some(chosen));
+        let mut timeline_catalogs = timeline_catalogs(&names);
+        let mut backups = SeriesFile::all(Path::new(DIRECTORY_SERIES), &names);
+        if let Some(selected_cluster) = selected_cluster {
+            timeline_catalogs.retain(|timeline| timeline.cluster == selected_cluster);
+            backups.retain(|file| file.cluster == Some(selected_cluster));
         }
-        if location.is_directory() && timelines.is_empty() && backups.is_empty() {
-            let no_timeline = chosen.map(|chosen| Mistake::NoTimeline(location.to_string(), chosen));
-            return Err(no_timeline.unwrap_or(Mistake::EmptyDirectory(location.to_string())).into());
+        if location.is_directory() && timeline_catalogs.is_empty() && backups.is_empty() {
+            let no_timeline =
+                selected_cluster.map(|selected_cluster| UsageError::NoTimeline(location.to_string(), selected_cluster));
+            return Err(no_timeline.unwrap_or(UsageError::EmptyDirectory(location.to_string())).into());
         }
         let spec = ConfigurationSpec { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationSpec::default() };
         let configuration = Configuration::new(spec).expect("the defaults are valid");
-        Ok(Self { location, timelines, chosen, backups, configuration, decryption, notify })
+        Ok(Self { location, timeline_catalogs, selected_cluster, backups, configuration, decryption, notify })
     }
 
     pub fn read_backup(&self, file: &Location) -> Result<Backup, BackupError> {
@@ -77,39 +78,41 @@ impl Archive {
     }
 
     /// The archived clusters, oldest first. Fails unless each of them could have been restored from the one before it.
-    pub fn timelines(&self) -> Result<&[Catalog], BackupError> {
-        match self.timelines.windows(2).find(|pair| !continues(&pair[0], &pair[1])) {
-            Some(pair) => Err(self.location.defective(Defect::TwoClusters(pair[0].cluster, pair[1].cluster))),
-            None => Ok(&self.timelines),
+    pub fn timeline_catalogs(&self) -> Result<&[Catalog], BackupError> {
+        match self.timeline_catalogs.windows(2).find(|pair| !may_succeed_timeline(&pair[0], &pair[1])) {
+            Some(pair) => Err(self.location.defect_error(Defect::TwoClusters(pair[0].cluster, pair[1].cluster))),
+            None => Ok(&self.timeline_catalogs),
         }
     }
 
     /// The ids of all clusters that appear in the file names, except for `cluster`.
     pub fn other_clusters(&self, cluster: ClusterId) -> BTreeSet<ClusterId> {
-        let archived = self.timelines.iter().map(|timeline| timeline.cluster);
+        let archived = self.timeline_catalogs.iter().map(|timeline| timeline.cluster);
         archived.chain(self.backups.iter().filter_map(|file| file.cluster)).filter(|other| *other != cluster).collect()
     }
 
     /// The state at the revision or time `at`, or the newest state if `at` is `None`.
-    pub fn state_at(&self, at: Option<Until>) -> Result<Backup, BackupError> {
+    pub fn state_at(&self, at: Option<ReplayLimit>) -> Result<Backup, BackupError> {
         let backup = self.load(at)?;
-        if let Some(chosen) = self.chosen.filter(|chosen| *chosen != backup.head.cluster) {
-            return Err(Mistake::NoTimeline(self.location.to_string(), chosen).into());
+        if let Some(selected_cluster) =
+            self.selected_cluster.filter(|selected_cluster| *selected_cluster != backup.head.cluster)
+        {
+            return Err(UsageError::NoTimeline(self.location.to_string(), selected_cluster).into());
         }
         Ok(backup)
     }
 
-    fn load(&self, at: Option<Until>) -> Result<Backup, BackupError> {
-        let timelines = self.timelines()?;
+    fn load(&self, at: Option<ReplayLimit>) -> Result<Backup, BackupError> {
+        let timeline_catalogs = self.timeline_catalogs()?;
         let has_begun = |timeline: &&Catalog| {
-            let start = timeline.bases.first().copied().unwrap_or_else(|| extent(timeline).start);
+            let start = timeline.bases.first().copied().unwrap_or_else(|| covered_period(timeline).start);
             at.and_then(|at| self.resolve(timeline, at).ok()).is_none_or(|at| at.reaches(start))
         };
-        let Some(catalog) = timelines.iter().rfind(has_begun).or(timelines.first()) else {
+        let Some(catalog) = timeline_catalogs.iter().rfind(has_begun).or(timeline_catalogs.first()) else {
             let backup = self.newest_backup()?.map_or_else(|| self.read_backup(&self.location), Ok)?;
             let revision = backup.head.revision;
-            if at.is_some_and(|at| at != Until::Revision(revision)) {
-                return Err(backup.file.defective(Defect::OnlyRevision(revision)));
+            if at.is_some_and(|at| at != ReplayLimit::Revision(revision)) {
+                return Err(backup.file.defect_error(Defect::OnlyRevision(revision)));
             }
             return Ok(backup);
         };
@@ -118,18 +121,18 @@ impl Archive {
         {
             return Ok(backup);
         }
-        let next = timelines.iter().skip_while(|timeline| timeline.cluster != catalog.cluster).nth(1);
+        let next = timeline_catalogs.iter().skip_while(|timeline| timeline.cluster != catalog.cluster).nth(1);
         let dir = self.location.to_string();
         let uncovered = |reason| match (reason, next.and_then(|next| next.bases.first())) {
-            (Uncovered::EndsAt(start), Some(&end)) => {
+            (NotRestorable::EndsAt(start), Some(&end)) => {
                 BackupError::BetweenTimelines { dir, at, gap: Period { start, end } }
             }
             _ => BackupError::Uncovered { dir, at, reason },
         };
         let until = at.map(|at| self.resolve(catalog, at)).transpose()?;
         let backup = self.replay(&catalog.plan(until).map_err(uncovered)?, None)?;
-        if catalog.cluster != timelines[0].cluster && !self.has_ancestor_of(&backup) {
-            return Err(self.location.defective(Defect::TwoClusters(timelines[0].cluster, catalog.cluster)));
+        if catalog.cluster != timeline_catalogs[0].cluster && !self.has_ancestor_of(&backup) {
+            return Err(self.location.defect_error(Defect::TwoClusters(timeline_catalogs[0].cluster, catalog.cluster)));
         }
         Ok(backup)
     }
@@ -142,47 +145,47 @@ impl Archive {
 
     /// Converts a time of day into the steady time of `timeline`. Fails if a wrong clock makes the result doubtful: see
     /// [`Catalog::resolve`].
-    pub fn resolve(&self, timeline: &Catalog, at: Until) -> Result<Until, BackupError> {
+    pub fn resolve(&self, timeline: &Catalog, at: ReplayLimit) -> Result<ReplayLimit, BackupError> {
         let uncovered = |reason| BackupError::Uncovered { dir: self.location.to_string(), at: Some(at), reason };
         timeline.resolve(at, future_threshold()).map_err(uncovered)
     }
 
-    /// The last plain backup, if it is the newest state in the directory. A later date in the backup's name does not prove
-    /// that: it may come from a lagging member or another cluster, and the clock may have been wrong.
+    /// The last plain backup, if it is the newest state in the directory. A later date in the backup's name does not
+    /// prove that: it may come from a lagging member or another cluster, and the clock may have been wrong.
     pub(crate) fn newest_backup(&self) -> Result<Option<Backup>, BackupError> {
-        let date_at = |time: UnixTime| date_of(&utc(time.0.saturating_mul(1_000_000)));
-        let timeline = self.timelines()?.last();
+        let date_at = |time: UnixTime| format_date(&utc(time.0.saturating_mul(1_000_000)));
+        let timeline = self.timeline_catalogs()?.last();
         let end = timeline.and_then(Catalog::end);
-        let is_newer = |file: &&Dated| {
+        let is_newer = |file: &&SeriesFile| {
             let is_archived = file.cluster == timeline.map(|timeline| timeline.cluster);
             end.is_none_or(|end| {
-                file.date > date_at(end.time_of_day()) || is_archived && file.revision > Some(end.revision)
+                file.date > date_at(end.wall_clock_time()) || is_archived && file.revision > Some(end.revision)
             })
         };
         let last = self.backups.iter().rfind(is_newer);
-        let Some(Dated { name, date, cluster: named_cluster, .. }) = last else { return Ok(None) };
+        let Some(SeriesFile { name, date, cluster: named_cluster, .. }) = last else { return Ok(None) };
         let backup = self.read_backup(&self.location.join(name))?;
         let cluster = backup.head.cluster;
         let revision = backup.head.revision;
         if named_cluster.is_some_and(|named_cluster| named_cluster != cluster) {
-            return Err(backup.file.defective(Defect::Misnamed));
+            return Err(backup.file.defect_error(Defect::Misnamed));
         }
         if let Some(timeline) = timeline.filter(|timeline| timeline.cluster == cluster) {
-            if end.is_some() && revision < extent(timeline).end.revision {
+            if end.is_some() && revision < covered_period(timeline).end.revision {
                 (self.notify)(Notice::BackupNotUsed { name, revision });
                 return Ok(None);
             }
         } else if let Some(other) = self.other_clusters(cluster).first()
             && (timeline.is_some() || !self.has_ancestor_of(&backup))
         {
-            return Err(self.location.defective(Defect::TwoClusters(*other, cluster)));
-        } else if *date > date_of(&backup.head.time).min(date_at(future_threshold())) {
-            return Err(backup.file.defective(Defect::Misdated));
+            return Err(self.location.defect_error(Defect::TwoClusters(*other, cluster)));
+        } else if *date > format_date(&backup.head.time).min(date_at(future_threshold())) {
+            return Err(backup.file.defect_error(Defect::Misdated));
         }
         if let Some(ahead) =
             self.backups.iter().rfind(|file| file.cluster == Some(cluster) && file.revision > Some(revision))
         {
-            return Err(self.location.join(&ahead.name).defective(Defect::AheadOfLast));
+            return Err(self.location.join(&ahead.name).defect_error(Defect::AheadOfLast));
         }
         Ok(Some(backup))
     }
@@ -197,16 +200,16 @@ impl Archive {
         }
         let replay = Replay::begin(backup.state.service_mut(), plan, history_of);
         let replay = replay.filter(|_| backup.head.cluster == plan.cluster);
-        let mut replay = replay.ok_or_else(|| file.defective(Defect::Misnamed))?;
+        let mut replay = replay.ok_or_else(|| file.defect_error(Defect::Misnamed))?;
         for segment in &plan.segments {
             let file = self.location.join(&Object::Segment(*segment).name(plan.cluster));
             let apply =
-                |content: Vec<u8>| replay.apply(*segment, &content).map_err(|_| file.defective(Defect::Corrupted));
+                |content: Vec<u8>| replay.apply(*segment, &content).map_err(|_| file.defect_error(Defect::Corrupted));
             self.read_segment(&file)
                 .and_then(apply)
                 .map_err(|error| BackupError::Segment { error: error.into(), period: *segment })?;
         }
-        let time = backup.state.service().time_of_day().unwrap_or_default();
+        let time = backup.state.service().wall_clock_time().unwrap_or_default();
         backup.head.revision = backup.state.revision();
         backup.head.time = utc(time.0.saturating_mul(1_000_000));
         Ok(backup)
@@ -215,7 +218,7 @@ impl Archive {
 
 pub(crate) fn read_segment(file: &Location, input: impl Read) -> Result<Vec<u8>, BackupError> {
     let mut content = Vec::new();
-    input.take(SEGMENT_BYTES_MAX).read_to_end(&mut content).map_err(file.unreadable())?;
+    input.take(SEGMENT_BYTES_MAX).read_to_end(&mut content).map_err(file.read_error())?;
     Ok(content)
 }
 

@@ -1,12 +1,12 @@
 //! The errors of taking or reading a backup. They name files and directories as the user would write them.
 
-use iosdb_admin::backup::NoBackup;
+use iosdb_admin::backup::SnapshotSourceError;
 use iosdb_client::{MemberError, MemberErrors, Rejection, StoreError, Unreachable, WhyNotDone};
 use iosdb_config::ConfigError;
 use iosdb_core::{ClusterId, Revision};
 use iosdb_gateway::database::DatabaseError;
 use iosdb_store::{
-    archive::{FollowError, Period, Uncovered, Until},
+    archive::{ArchiveWriterError, NotRestorable, Period, ReplayLimit},
     files::backup::FORMAT,
 };
 use std::{
@@ -21,19 +21,19 @@ const ROLE_HINT: &str = ". A backup needs the role ios:backup";
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error(transparent)]
-    Mistake(#[from] Mistake),
+    Usage(#[from] UsageError),
     #[error("{name} {defect}")]
     Defective { name: String, defect: Defect },
     #[error("{name} {error}")]
     Database { name: String, error: DatabaseError },
-    #[error("{dir} lacks {}: {reason}. {}", state(*at), coverage_hint(dir, reason))]
-    Uncovered { dir: String, at: Option<Until>, reason: Uncovered },
+    #[error("{dir} lacks {}: {reason}. {}", describe_state(*at), coverage_hint(dir, reason))]
+    Uncovered { dir: String, at: Option<ReplayLimit>, reason: NotRestorable },
     #[error(
         "{dir} lacks {}, which lies between two timelines: no cluster was archived from {gap}. Give one of these \
          two revisions",
-        state(*at)
+        describe_state(*at)
     )]
-    BetweenTimelines { dir: String, at: Option<Until>, gap: Period },
+    BetweenTimelines { dir: String, at: Option<ReplayLimit>, gap: Period },
     #[error("{error}. This file has the changes from {period}")]
     Segment { error: Box<BackupError>, period: Period },
     #[error("cannot {action} {name}: {error}")]
@@ -61,7 +61,7 @@ pub enum BackupError {
 
 /// An error in the caller's arguments or configuration. A retry cannot fix it.
 #[derive(Debug, thiserror::Error)]
-pub enum Mistake {
+pub enum UsageError {
     #[error(transparent)]
     Config(ConfigError),
     #[error("{NO_EXTRAS}")]
@@ -72,7 +72,7 @@ pub enum Mistake {
     #[error("{0} is neither a local path nor s3://BUCKET/PATH")]
     UnknownScheme(String),
     #[error("s3://{path}: {reason}")]
-    S3 { path: String, reason: S3Mistake },
+    S3 { path: String, reason: S3ConfigError },
     #[error("standard input is a terminal. Specify a backup file, or pipe one in")]
     TerminalInput,
     #[error("{0} is a terminal, and a backup is binary. Specify a file, or redirect the output")]
@@ -104,7 +104,7 @@ pub enum Mistake {
     #[error("{0} holds an encrypted archive. Specify --recipient, or follow into a new path")]
     EncryptedArchive(String),
     #[error("{dir}: {error}")]
-    Diverged { dir: String, error: FollowError },
+    Diverged { dir: String, error: ArchiveWriterError },
 
     #[error("expected a public key of age, such as `age-keygen` prints: age1...")]
     NotARecipient,
@@ -119,7 +119,7 @@ pub enum Mistake {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum S3Mistake {
+pub enum S3ConfigError {
     #[error("expected s3://BUCKET/PATH")]
     NoBucket,
     #[error("no part of the path may be empty, `.` or `..`")]
@@ -149,7 +149,7 @@ pub enum Defect {
     #[error("is damaged: its content does not match its checksum")]
     Corrupted,
     #[error("is cut off: its end is missing")]
-    CutOff,
+    Truncated,
     #[error("is not a backup, or its beginning is damaged")]
     NotABackup,
     #[error("is an export. Write its keys into a running cluster with `ios import`")]
@@ -169,7 +169,7 @@ pub enum Defect {
     #[error("has no usable base")]
     NoBase,
     #[error("belongs to a running etcd. Take a snapshot with `etcdctl snapshot save`, and stop etcd")]
-    EtcdRuns,
+    EtcdIsRunning,
     #[error(
         "has no checksum. It is cut off, or it is a database of etcd without its WAL, which may have later writes. \
          Restore a file from `etcdctl snapshot save`, or member/snap/db in the data directory of a stopped etcd"
@@ -181,7 +181,7 @@ pub enum Defect {
     )]
     BehindWal { applied: u64, logged: u64 },
     #[error("is too large to be read into memory. Unpack it into a local file first")]
-    LongStream,
+    StreamTooLong,
 }
 
 /// A request to the cluster has failed.
@@ -209,17 +209,17 @@ impl RequestError {
 
 impl From<ConfigError> for BackupError {
     fn from(error: ConfigError) -> Self {
-        Mistake::Config(error).into()
+        UsageError::Config(error).into()
     }
 }
 
-impl From<NoBackup> for BackupError {
-    fn from(reason: NoBackup) -> Self {
+impl From<SnapshotSourceError> for BackupError {
+    fn from(reason: SnapshotSourceError) -> Self {
         match reason {
-            NoBackup::Config(error) => error.into(),
-            NoBackup::Denied(error) => Self::Denied(error),
-            NoBackup::NoSource(revision) => Self::NoSource(revision),
-            NoBackup::CopiesFailed(errors) => Self::CopiesFailed(errors),
+            SnapshotSourceError::Config(error) => error.into(),
+            SnapshotSourceError::Denied(error) => Self::Denied(error),
+            SnapshotSourceError::NoSource(revision) => Self::NoSource(revision),
+            SnapshotSourceError::CopiesFailed(errors) => Self::CopiesFailed(errors),
         }
     }
 }
@@ -228,17 +228,17 @@ pub(crate) fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Err
     move |error| BackupError::Io { action, name: path.display().to_string(), error }
 }
 
-fn state(at: Option<Until>) -> String {
+fn describe_state(at: Option<ReplayLimit>) -> String {
     match at {
         None => "the newest state".to_owned(),
-        Some(Until::Revision(revision)) => format!("the state at {revision}"),
-        Some(Until::Time(time)) => format!("the state at {time}"),
+        Some(ReplayLimit::Revision(revision)) => format!("the state at {revision}"),
+        Some(ReplayLimit::Time(time)) => format!("the state at {time}"),
     }
 }
 
-fn coverage_hint(dir: &str, reason: &Uncovered) -> String {
+fn coverage_hint(dir: &str, reason: &NotRestorable) -> String {
     match reason {
-        Uncovered::Gap(Period { start, .. }) => format!("The last state before the gap is --at {}", start.revision),
+        NotRestorable::Gap(Period { start, .. }) => format!("The last state before the gap is --at {}", start.revision),
         _ => format!("`ios backup inspect {dir}` shows what it covers"),
     }
 }

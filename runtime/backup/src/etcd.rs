@@ -40,9 +40,9 @@ pub(crate) fn read(file: &Location, content: impl Read, empty: Machine<Store>) -
         }
     }
     let mut buffer = Vec::new();
-    let bytes = content.take(STREAM_BYTES_MAX).read_to_end(&mut buffer).map_err(file.unreadable())? as u64;
+    let bytes = content.take(STREAM_BYTES_MAX).read_to_end(&mut buffer).map_err(file.read_error())? as u64;
     if bytes == STREAM_BYTES_MAX {
-        return Err(file.defective(Defect::LongStream));
+        return Err(file.defect_error(Defect::StreamTooLong));
     }
     Ok((load(file, Cursor::new(buffer), None, empty)?, bytes))
 }
@@ -50,7 +50,7 @@ pub(crate) fn read(file: &Location, content: impl Read, empty: Machine<Store>) -
 /// Takes a shared lock on the database. This fails if etcd has it open, and keeps etcd from opening it afterwards.
 pub fn lock(file: &Location, database: File) -> Result<File, BackupError> {
     match database.try_lock_shared() {
-        Err(TryLockError::WouldBlock) => Err(file.defective(Defect::EtcdRuns)),
+        Err(TryLockError::WouldBlock) => Err(file.defect_error(Defect::EtcdIsRunning)),
         // If the file system does not support locks, etcd cannot be running on it.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(database),
     }
@@ -62,16 +62,16 @@ fn load(
     member: Option<&Path>,
     empty: Machine<Store>,
 ) -> Result<State, BackupError> {
-    let mut database = Database::open(content).map_err(invalid(file))?;
-    if !database.verify().map_err(invalid(file))? {
+    let mut database = Database::open(content).map_err(database_error(file))?;
+    if !database.verify().map_err(database_error(file))? {
         let wal = member.map(|member| read_wal(&member.join("wal"))).transpose()?.filter(|wal| wal.last_index > 0);
-        let logged = wal.ok_or_else(|| file.defective(Defect::NoChecksum))?.last_request;
-        let applied = database.applied_index().map_err(invalid(file))?;
+        let logged = wal.ok_or_else(|| file.defect_error(Defect::NoChecksum))?.last_request;
+        let applied = database.applied_index().map_err(database_error(file))?;
         if applied < logged {
-            return Err(file.defective(Defect::BehindWal { applied, logged }));
+            return Err(file.defect_error(Defect::BehindWal { applied, logged }));
         }
     }
-    database.state(empty).map_err(invalid(file))
+    database.state(empty).map_err(database_error(file))
 }
 
 /// If `etcdutl snapshot restore` has created the directory `member`, and no cluster has run on it since, returns the
@@ -90,11 +90,11 @@ fn read_wal(dir: &Path) -> Result<Wal, BackupError> {
     names.sort();
     for path in names.iter().filter(|name| name.ends_with(".wal")).map(|name| dir.join(name)) {
         let file = open_file(&path, OFlags::RDONLY).map_err(io_error("read", &path))?;
-        wal.read(BufReader::new(file)).map_err(invalid(&Location::Local(path)))?;
+        wal.read(BufReader::new(file)).map_err(database_error(&Location::Local(path)))?;
     }
     Ok(wal)
 }
 
-fn invalid(file: &Location) -> impl Fn(DatabaseError) -> BackupError {
+fn database_error(file: &Location) -> impl Fn(DatabaseError) -> BackupError {
     |error| BackupError::Database { name: file.input_name(), error }
 }

@@ -1,13 +1,13 @@
 //! Writes a backup file, and reads one while verifying its checksum.
 
 use crate::{
-    error::{BackupError, Defect, Mistake},
+    error::{BackupError, Defect, UsageError},
     etcd,
     input::{self, Decryption},
     location::Location,
     target::{Checksums, Target, Writer},
 };
-use iosdb_admin::backup::{self, ReadError, Restored, ends_with_checksum};
+use iosdb_admin::backup::{self, ReadError, RestoredBackup, ends_with_checksum};
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationHistory, ConfigurationSpec, LeaseId, NodeId, UnixTime,
     service::{Costs, Machine, Service, Snapshotter},
@@ -66,14 +66,14 @@ pub struct Backup<S = Store> {
 
 /// The numbers of keys and leases in a backup. Expired leases and their keys are excluded.
 #[derive(Default)]
-pub struct Contents {
+pub struct BackupCounts {
     pub keys: usize,
     pub leases: usize,
     /// The number of keys that are attached to a lease.
     pub leased_keys: usize,
 }
 
-impl Contents {
+impl BackupCounts {
     pub fn of(state: &Machine<Store>) -> Self {
         let store = state.service();
         let leases: Vec<LeaseId> = store.leases().collect();
@@ -87,9 +87,9 @@ impl Contents {
 pub(crate) fn check_backup(file: &Location, input: impl Read) -> Result<Head, BackupError> {
     let mut input = BufReader::new(input);
     let mut line = Vec::new();
-    input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(file.unreadable())?;
-    let is_intact = ends_with_checksum(line.as_slice().chain(input)).map_err(file.unreadable())?;
-    Head::parse(&line).filter(|_| is_intact).ok_or_else(|| file.defective(Defect::Corrupted))
+    input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(file.read_error())?;
+    let is_intact = ends_with_checksum(line.as_slice().chain(input)).map_err(file.read_error())?;
+    Head::parse(&line).filter(|_| is_intact).ok_or_else(|| file.defect_error(Defect::Corrupted))
 }
 
 /// Reads a backup in a single pass, and restores its state in memory for a cluster that will use `configuration`.
@@ -110,7 +110,7 @@ pub(crate) fn read_store(
 ) -> Result<Backup, BackupError> {
     let mut input = input::open(file, decryption)?;
     let mut start = Vec::new();
-    input.by_ref().take(MAGIC_END as u64).read_to_end(&mut start).map_err(file.unreadable())?;
+    input.by_ref().take(MAGIC_END as u64).read_to_end(&mut start).map_err(file.read_error())?;
     let input = start.as_slice().chain(input);
     let mut store = Store::default();
     if !is_database(&start) {
@@ -131,16 +131,16 @@ fn decode<S: Service>(
     service: S,
 ) -> Result<Backup<S>, BackupError> {
     let name = file.input_name();
-    let Restored { head, bytes, state, configuration } =
+    let RestoredBackup { head, bytes, state, configuration } =
         backup::read(input, configuration, service).map_err(|error| match error {
-            ReadError::Io(error) => file.unreadable()(error),
-            ReadError::Corrupted => file.defective(Defect::Corrupted),
+            ReadError::Io(error) => file.read_error()(error),
+            ReadError::Corrupted => file.defect_error(Defect::Corrupted),
             ReadError::NotABackup { first_line } if first_line.contains(export::FORMAT) => {
-                file.defective(Defect::Export)
+                file.defect_error(Defect::Export)
             }
-            ReadError::NotABackup { .. } => file.defective(Defect::NotABackup),
-            ReadError::OtherFormat(format) => Mistake::OtherFormat { name, format }.into(),
-            ReadError::OtherService { theirs, ours } => Mistake::OtherService { name, theirs, ours }.into(),
+            ReadError::NotABackup { .. } => file.defect_error(Defect::NotABackup),
+            ReadError::OtherFormat(format) => UsageError::OtherFormat { name, format }.into(),
+            ReadError::OtherService { theirs, ours } => UsageError::OtherService { name, theirs, ours }.into(),
         })?;
     Ok(Backup { file: file.clone(), head, bytes, state, configuration })
 }

@@ -4,14 +4,14 @@
 
 use crate::{
     durable::remove_unlocked_parts,
-    error::{BackupError, Mistake, RequestError},
+    error::{BackupError, RequestError, UsageError},
     input::is_encrypted,
-    job::{Destination, Job, copy_from_any_source, send_request},
+    job::{BackupJob, Destination, copy_from_any_source, send_request},
     keys,
     location::Location,
     notice::Notice,
     target::{Target, Writer},
-    timeline::timelines,
+    timeline::timeline_catalogs,
 };
 use bytes::Bytes;
 use iosdb_client::Store;
@@ -19,7 +19,7 @@ use iosdb_core::{ClusterId, Nanos, UnixTime};
 use iosdb_net::clock::{Clock, unix_ns};
 use iosdb_store::{
     Operation, OperationReply,
-    archive::{ArchiveWriter, BackupRequest, Catalog, Done, FollowError, FollowOptions, Object, Task},
+    archive::{ArchiveOptions, ArchiveWriter, ArchiveWriterError, BackupRequest, Catalog, Object, Task, TaskResult},
 };
 use std::{
     sync::{
@@ -32,8 +32,8 @@ use std::{
 
 /// While a task keeps failing, a warning is printed at this interval.
 const REMINDER_INTERVAL: Nanos = Nanos::secs(60);
-/// The names of the threads, in the order of [`thread_of`].
-const THREADS: [&str; 6] = [
+/// The names of the threads, in the order of [`thread_index`].
+const THREAD_NAMES: [&str; 6] = [
     "reading changes",
     "reporting to the cluster",
     "storing changes",
@@ -42,7 +42,7 @@ const THREADS: [&str; 6] = [
     "reading files back",
 ];
 
-fn thread_of(task: &Task) -> usize {
+fn thread_index(task: &Task) -> usize {
     match task {
         Task::Read(_) => 0,
         Task::Write(_) => 1,
@@ -55,7 +55,7 @@ fn thread_of(task: &Task) -> usize {
 
 /// How often changes are written to the archive, and how long they are kept.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Schedule {
+pub struct ArchiveSchedule {
     /// The interval at which new changes are stored.
     pub flush_every: Option<Nanos>,
     /// How far back a restore must be able to go. With `None`, nothing is deleted.
@@ -65,8 +65,8 @@ pub struct Schedule {
 /// Performs the tasks of the archive writer. Each thread has its own clone.
 #[derive(Clone)]
 struct Worker {
-    job: Job,
-    schedule: Schedule,
+    job: BackupJob,
+    schedule: ArchiveSchedule,
     dir: Location,
     cluster: ClusterId,
     /// Whether another cluster has responded. Requests to the old one then fail as expected, and need no warning.
@@ -75,7 +75,12 @@ struct Worker {
 
 /// Keeps the archive in `dir` up to date until a value arrives in `signals`, and returns that value. A task that has
 /// already begun continues in the background.
-pub fn follow<S: Copy>(job: &Job, dir: Location, schedule: Schedule, signals: &Receiver<S>) -> Result<S, BackupError> {
+pub fn follow<S: Copy>(
+    job: &BackupJob,
+    dir: Location,
+    schedule: ArchiveSchedule,
+    signals: &Receiver<S>,
+) -> Result<S, BackupError> {
     loop {
         if let Some(signal) = follow_cluster(job, dir.clone(), schedule, signals)? {
             return Ok(signal);
@@ -85,9 +90,9 @@ pub fn follow<S: Copy>(job: &Job, dir: Location, schedule: Schedule, signals: &R
 
 /// Writes the timeline of one cluster. Returns `None` once another cluster responds at the same addresses.
 fn follow_cluster<S: Copy>(
-    job: &Job,
+    job: &BackupJob,
     dir: Location,
-    schedule: Schedule,
+    schedule: ArchiveSchedule,
     signals: &Receiver<S>,
 ) -> Result<Option<S>, BackupError> {
     let catalog = prepare(job, &dir)?;
@@ -97,7 +102,7 @@ fn follow_cluster<S: Copy>(
     });
     let worker = Worker { job: job.clone(), schedule, dir, cluster: catalog.cluster, is_replaced: Arc::default() };
     let (results, finished) = mpsc::channel();
-    let threads = THREADS.map(|name| worker.clone().start(name, results.clone()));
+    let threads = THREAD_NAMES.map(|name| worker.clone().start(name, results.clone()));
     let options = options(job, schedule);
     let mut clock = Clock::default();
     let mut archive_writer = ArchiveWriter::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
@@ -122,29 +127,29 @@ fn follow_cluster<S: Copy>(
         }
         for task in archive_writer.poll(clock.now()) {
             // The send fails only if the thread has exited, which the next iteration of the outer loop detects.
-            let _ = threads[thread_of(&task)].0.send(task);
+            let _ = threads[thread_index(&task)].0.send(task);
         }
         let Ok((task, result)) = finished.recv_timeout(options.read_every.into()) else { continue };
         if matches!(result, Err(BackupError::OtherCluster)) && archive_writer.is_flushed() && shutdown.is_none() {
             return Ok(None);
         }
         if let Err(error) = archive_writer.finish(clock.now(), &task, result.ok()) {
-            if let FollowError::Diverged(_) = error {
-                return Err(Mistake::Diverged { dir: worker.dir.to_string(), error }.into());
+            if let ArchiveWriterError::Diverged(_) = error {
+                return Err(UsageError::Diverged { dir: worker.dir.to_string(), error }.into());
             }
-            (job.notify)(Notice::Follower { error });
+            (job.notify)(Notice::WriterFailed { error });
         }
     }
 }
 
-fn options(job: &Job, schedule: Schedule) -> FollowOptions {
-    let default = FollowOptions::default();
+fn options(job: &BackupJob, schedule: ArchiveSchedule) -> ArchiveOptions {
+    let default = ArchiveOptions::default();
     let segment_every = schedule.flush_every.unwrap_or(default.segment_every);
     let warn_after = job.warn_after.unwrap_or(default.warn_after.max(segment_every.times(5)));
     // While the cluster is idle, only empty segments keep the archive current. They must be frequent enough that the
     // cluster does not warn about an overdue backup.
     let idle_max = if warn_after == Nanos::ZERO { Nanos::FOREVER } else { Nanos(warn_after.0 / 3) };
-    FollowOptions {
+    ArchiveOptions {
         segment_every,
         empty_segment_every: default.empty_segment_every.min(idle_max).max(segment_every),
         base_every: job.every.unwrap_or(default.base_every),
@@ -156,42 +161,44 @@ fn options(job: &Job, schedule: Schedule) -> FollowOptions {
 }
 
 /// Checks for mistakes that no retry would correct, and returns the catalog of this cluster's timeline.
-fn prepare(job: &Job, dir: &Location) -> Result<Catalog, BackupError> {
+fn prepare(job: &BackupJob, dir: &Location) -> Result<Catalog, BackupError> {
     keys::check(&job.recipients)?;
     if dir.is_standard_stream() || matches!(dir, Location::S3(_)) && !dir.is_directory() {
-        return Err(Mistake::ArchiveInFile.into());
+        return Err(UsageError::ArchiveInFile.into());
     }
     job.request_once(Operation::Backup(BackupRequest::Follow))?;
     let cluster = job.cluster_id()?;
     dir.make_directory()?;
-    let timelines = timelines(&dir.list()?);
-    let own_timeline = timelines.iter().find(|timeline| timeline.cluster == cluster);
-    if let Some(last) = timelines.last()
+    let timeline_catalogs = timeline_catalogs(&dir.list()?);
+    let own_timeline = timeline_catalogs.iter().find(|timeline| timeline.cluster == cluster);
+    if let Some(last) = timeline_catalogs.last()
         && own_timeline.is_none()
-        && !has_ancestor(job, &timelines)?
+        && !has_ancestor(job, &timeline_catalogs)?
     {
         let dir = dir.to_string();
         let archived = last.cluster;
-        return Err(Mistake::ForeignArchive { dir, archived, actual: cluster }.into());
+        return Err(UsageError::ForeignArchive { dir, archived, actual: cluster }.into());
     }
     // An unreadable base is ignored, because it must not keep the archive writer from taking a new one.
-    let last_base =
-        timelines.iter().rev().find_map(|timeline| Some(Object::Base(*timeline.bases.last()?).name(timeline.cluster)));
+    let last_base = timeline_catalogs
+        .iter()
+        .rev()
+        .find_map(|timeline| Some(Object::Base(*timeline.bases.last()?).name(timeline.cluster)));
     if job.recipients.is_empty() && last_base.is_some_and(|base| dir.join(&base).open().is_ok_and(is_encrypted)) {
-        return Err(Mistake::EncryptedArchive(dir.to_string()).into());
+        return Err(UsageError::EncryptedArchive(dir.to_string()).into());
     }
     if let Location::Local(directory) = dir {
         remove_unlocked_parts(directory, |name| Object::parse(name).is_some());
     }
-    if timelines.iter().any(|timeline| timeline.cluster != cluster) {
+    if timeline_catalogs.iter().any(|timeline| timeline.cluster != cluster) {
         (job.notify)(Notice::ForeignFilesKept { dir, cluster });
     }
     Ok(own_timeline.cloned().unwrap_or(Catalog::new(cluster, [])))
 }
 
-/// Whether the running cluster descends from the cluster of one of `timelines`.
-fn has_ancestor(job: &Job, timelines: &[Catalog]) -> Result<bool, BackupError> {
-    for timeline in timelines.iter().rev() {
+/// Whether the running cluster descends from the cluster of one of `timeline_catalogs`.
+fn has_ancestor(job: &BackupJob, timeline_catalogs: &[Catalog]) -> Result<bool, BackupError> {
+    for timeline in timeline_catalogs.iter().rev() {
         let reply = job.request_once(Operation::Backup(BackupRequest::IsAncestor(timeline.cluster)))?;
         let outcomes = reply.outcomes().map_err(|error| RequestError { error, connections: Default::default() })?;
         if outcomes == [OperationReply::Number(1)] {
@@ -208,7 +215,7 @@ impl Worker {
     fn start(
         self,
         name: &'static str,
-        results: Sender<(Task, Result<Done, BackupError>)>,
+        results: Sender<(Task, Result<TaskResult, BackupError>)>,
     ) -> (Sender<Task>, thread::JoinHandle<()>) {
         let (sender, tasks) = mpsc::channel();
         let work = move || {
@@ -239,8 +246,8 @@ impl Worker {
         (sender, thread::spawn(work))
     }
 
-    fn perform(&self, task: &Task, connection: &mut Option<Store>) -> Result<Done, BackupError> {
-        let mut done = Done::default();
+    fn perform(&self, task: &Task, connection: &mut Option<Store>) -> Result<TaskResult, BackupError> {
+        let mut done = TaskResult::default();
         let recipients = &self.job.recipients[..];
         match task {
             Task::Read(request) | Task::Write(request) => done.reply = Some(self.send_request(connection, *request)?),
@@ -258,10 +265,13 @@ impl Worker {
                 done.base = copy.point;
                 // The segments before this base are never read back again, so their checksums can be dropped.
                 self.job.checksums.lock().retain(|name, _| {
-                    !matches!(Object::parse(name), Some((_, Object::Segment(segment))) if Some(segment.end) < copy.point)
+                    !matches!(
+                        Object::parse(name),
+                        Some((_, Object::Segment(segment))) if Some(segment.end) < copy.point
+                    )
                 });
                 if self.schedule.keep_for.is_some() {
-                    done.listed = self.list();
+                    done.listed_objects = self.list();
                 }
             }
             Task::Delete(object) => self.dir.join(&object.name(self.cluster)).delete()?,

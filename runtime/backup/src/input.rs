@@ -17,14 +17,14 @@ const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 type Input<'a> = Box<dyn Read + 'a>;
 
 /// Returns whether `input` begins with `prefix`, and a reader that still yields all of `input`.
-pub fn peek<'a>(mut input: Input<'a>, prefix: &[u8]) -> io::Result<(bool, Input<'a>)> {
+pub fn starts_with<'a>(mut input: Input<'a>, prefix: &[u8]) -> io::Result<(bool, Input<'a>)> {
     let mut first = Vec::new();
     input.by_ref().take(prefix.len() as u64).read_to_end(&mut first)?;
     Ok((first == prefix, Box::new(io::Cursor::new(first).chain(input))))
 }
 
 pub fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
-    let (is_compressed, input) = peek(input, GZIP_MAGIC)?;
+    let (is_compressed, input) = starts_with(input, GZIP_MAGIC)?;
     Ok(if is_compressed { Box::new(MultiGzDecoder::new(input)) } else { input })
 }
 
@@ -39,17 +39,17 @@ pub struct Decryption {
 
 /// The content of a file, decrypted and decompressed.
 pub fn open(file: &Location, decryption: &Decryption) -> Result<Input<'static>, BackupError> {
-    let (is_encrypted, mut input) = peek(file.open()?, AGE_MAGIC).map_err(file.unreadable())?;
+    let (is_encrypted, mut input) = starts_with(file.open()?, AGE_MAGIC).map_err(file.read_error())?;
     if is_encrypted {
         input = decrypt(file, input, decryption.identities.as_ref())?;
     } else if decryption.identities.is_some() && !decryption.allow_unencrypted {
-        return Err(file.defective(Defect::NotEncrypted));
+        return Err(file.defect_error(Defect::NotEncrypted));
     }
-    decompress(input).map_err(file.unreadable())
+    decompress(input).map_err(file.read_error())
 }
 
 pub fn is_encrypted(input: impl Read) -> bool {
-    peek(Box::new(input), AGE_MAGIC).is_ok_and(|(is_encrypted, _)| is_encrypted)
+    starts_with(Box::new(input), AGE_MAGIC).is_ok_and(|(is_encrypted, _)| is_encrypted)
 }
 
 /// Whether `input` begins like a backup that is not encrypted.

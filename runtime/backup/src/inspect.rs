@@ -3,12 +3,12 @@
 use crate::{
     Archive,
     error::{BackupError, Defect},
-    file::{Backup, Contents},
-    series::Dated,
+    file::{Backup, BackupCounts},
+    series::SeriesFile,
 };
 use iosdb_core::ClusterId;
 use iosdb_store::{
-    archive::{Catalog, Object, Plan, Replay, Until},
+    archive::{Catalog, Object, Plan, Replay, ReplayLimit},
     files::backup::Head,
 };
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ pub struct Inspection {
     /// The intact backups that are not part of the archive, oldest first.
     pub backups: Vec<PlainBackup>,
     /// For each archived cluster, oldest first: all its objects, and the intact ones.
-    pub timelines: Vec<(Catalog, Catalog)>,
+    pub timeline_catalogs: Vec<(Catalog, Catalog)>,
     pub corruption: Vec<BackupError>,
 }
 
@@ -31,37 +31,37 @@ pub struct PlainBackup {
 impl Archive {
     /// Checks all files of the directory. Corruption is reported in the result, and does not make the call fail.
     pub fn inspect(&self) -> Result<Inspection, BackupError> {
-        let mut corruption = Corruption::default();
+        let mut corruption = CorruptionLog::default();
         let mut backups = Vec::new();
-        for Dated { name, .. } in &self.backups {
+        for SeriesFile { name, .. } in &self.backups {
             if let Some(Backup { head, state, .. }) = corruption.check(self.read_backup(&self.location.join(name)))? {
-                backups.push(PlainBackup { name: name.clone(), head, keys: Contents::of(&state).keys });
+                backups.push(PlainBackup { name: name.clone(), head, keys: BackupCounts::of(&state).keys });
             }
         }
-        let mut timelines = Vec::new();
-        for catalog in &self.timelines {
-            timelines.push((catalog.clone(), intact_objects(self, catalog, &mut corruption)?));
+        let mut timeline_catalogs = Vec::new();
+        for catalog in &self.timeline_catalogs {
+            timeline_catalogs.push((catalog.clone(), intact_objects(self, catalog, &mut corruption)?));
         }
-        if timelines.last().is_some_and(|(_, intact)| intact.covered().is_empty()) {
-            corruption.0.push(self.location.defective(Defect::NoBase));
+        if timeline_catalogs.last().is_some_and(|(_, intact)| intact.restorable_periods().is_empty()) {
+            corruption.0.push(self.location.defect_error(Defect::NoBase));
         }
         // A restore also rejects intact files that do not belong together, so that is checked as well.
         if corruption.0.is_empty() {
-            let is_readable = self.timelines.last().is_some_and(|last| last.plan(None).is_ok());
-            corruption.check(match self.timelines.len() > 1 && is_readable {
+            let is_readable = self.timeline_catalogs.last().is_some_and(|last| last.plan(None).is_ok());
+            corruption.check(match self.timeline_catalogs.len() > 1 && is_readable {
                 true => self.state_at(None).map(drop),
                 false => self.newest_backup().map(drop),
             })?;
         }
-        Ok(Inspection { backups, timelines, corruption: corruption.0 })
+        Ok(Inspection { backups, timeline_catalogs, corruption: corruption.0 })
     }
 }
 
 /// Collects the errors about corrupted files.
 #[derive(Default)]
-struct Corruption(Vec<BackupError>);
+struct CorruptionLog(Vec<BackupError>);
 
-impl Corruption {
+impl CorruptionLog {
     /// If `result` reports a corrupted file, records it and returns `None`. Passes on every other error, such as a
     /// wrong key or a broken connection.
     fn check<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
@@ -78,21 +78,25 @@ impl Corruption {
 fn verify(archive: &Archive, cluster: ClusterId, object: Object) -> Result<(), BackupError> {
     match object {
         Object::Base(base) => {
-            let plan = Plan { cluster, base, segments: Vec::new(), until: Until::Revision(base.revision) };
+            let plan = Plan { cluster, base, segments: Vec::new(), until: ReplayLimit::Revision(base.revision) };
             archive.replay(&plan, None).map(drop)
         }
         Object::Segment(segment) => {
             let file = archive.location.join(&object.name(cluster));
             Replay::verify(cluster, segment, &archive.read_segment(&file)?)
                 .map(drop)
-                .map_err(|_| file.defective(Defect::Corrupted))
+                .map_err(|_| file.defect_error(Defect::Corrupted))
         }
     }
 }
 
 /// Returns a catalog of the archive's intact objects, that is, its bases and segments. `ios backup --follow` may delete
 /// an old object before this function reads it. That is not an error; the object is left out.
-fn intact_objects(archive: &Archive, catalog: &Catalog, corruption: &mut Corruption) -> Result<Catalog, BackupError> {
+fn intact_objects(
+    archive: &Archive,
+    catalog: &Catalog,
+    corruption: &mut CorruptionLog,
+) -> Result<Catalog, BackupError> {
     let bases = catalog.bases.iter().copied();
     let segments = catalog.segments.iter().copied();
     let mut unread: BTreeSet<_> = bases.map(Object::Base).chain(segments.map(Object::Segment)).collect();
@@ -124,7 +128,7 @@ mod tests {
     #[test]
     fn an_object_that_is_pruned_meanwhile_is_neither_an_error_nor_corruption() {
         let root = tempfile::tempdir().unwrap();
-        let mut corruption = Corruption::default();
+        let mut corruption = CorruptionLog::default();
         let [pruned, corrupted] = [1, 2].map(|position| {
             let name =
                 Object::Base(Point { position, time: UnixTime(1), revision: Revision(1), shift: 0 }).name(ClusterId(7));
@@ -133,7 +137,7 @@ mod tests {
         });
         let archive = Archive::open(root.path(), None, Default::default(), Arc::new(|_| ())).unwrap();
         fs::remove_file(root.path().join(pruned)).unwrap();
-        intact_objects(&archive, &archive.timelines[0], &mut corruption).unwrap();
+        intact_objects(&archive, &archive.timeline_catalogs[0], &mut corruption).unwrap();
         assert!(matches!(&corruption.0[..], [error] if error.to_string().contains(&corrupted)), "{:?}", corruption.0);
     }
 }

@@ -6,16 +6,16 @@
 //! the target is a stream.
 
 use crate::{
-    error::{BackupError, Mistake, RequestError},
+    error::{BackupError, RequestError, UsageError},
     keys::{self, Recipient},
     location::Location,
-    notice::{Notice, Notify},
+    notice::{Notice, NoticeHandler},
     series::{DIRECTORY_SERIES, dated_path, delete_oldest},
     target::{Checksums, Target, Writer, remove_abandoned},
 };
 use iosdb_admin::{
     Cluster,
-    backup::{self, SnapshotCopy, Source, not_a_snapshot},
+    backup::{self, SnapshotCopy, SnapshotSource, not_a_snapshot},
 };
 use iosdb_client::{ClientOptions, EncodedReply, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
 use iosdb_core::{ClusterId, Nanos, Revision, UnixTime};
@@ -44,7 +44,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Which cluster is backed up, and how.
 #[derive(Clone)]
-pub struct Job {
+pub struct BackupJob {
     pub cluster: Cluster,
     pub client: ClientOptions,
     /// The public keys to encrypt for. If there are none, files are not encrypted.
@@ -57,7 +57,7 @@ pub struct Job {
     pub keep: Option<u32>,
     /// The age of the last backup at which the cluster warns, or zero for no warning. The default depends on `every`.
     pub warn_after: Option<Nanos>,
-    pub notify: Notify,
+    pub notify: NoticeHandler,
     /// The checksums of the files that this job has written, for verifying them later. Start with the default.
     pub checksums: Checksums,
 }
@@ -72,11 +72,11 @@ pub struct CompletedBackup {
     pub bytes: u64,
 }
 
-impl Job {
+impl BackupJob {
     /// Takes one backup into a file, a directory or a stream.
     pub fn take(&self, path: &Path) -> Result<CompletedBackup, BackupError> {
         keys::check(&self.recipients)?;
-        let series = series_of(self, path)?.inspect(|series| remove_abandoned(series));
+        let series = series_path_of(self, path)?.inspect(|series| remove_abandoned(series));
         // The target is checked first, so that a wrong file name is reported even if the cluster is down.
         let single_file = series.is_none().then(|| Target::of(path));
         let single_file = single_file.transpose()?;
@@ -85,7 +85,7 @@ impl Job {
             Some(target) => Destination::Plain(target),
             None => Destination::Series(series.as_deref().unwrap_or(path)),
         };
-        let Copied { head, bytes, .. } = copy_from_any_source(self, cluster, destination)?;
+        let CopiedSnapshot { head, bytes, .. } = copy_from_any_source(self, cluster, destination)?;
         let path = series
             .as_ref()
             .map_or(path.to_owned(), |series_path| dated_path(series_path, &head.time, cluster, head.revision));
@@ -97,7 +97,7 @@ impl Job {
             delete_oldest(&series, (&path, cluster), keep as usize, &|file| self.verify(file), &*self.notify)?;
         }
         if !self.stale {
-            report(self);
+            report_to_cluster(self);
         }
         Ok(CompletedBackup { path, target, head, bytes })
     }
@@ -132,7 +132,7 @@ pub(crate) fn send_request(store: &Store, operation: Operation<'_>) -> Result<En
 }
 
 /// Tells the cluster that a backup has just been taken. The backup is valid even if this report fails.
-fn report(job: &Job) {
+fn report_to_cluster(job: &BackupJob) {
     let default_warn_after = job.every.map_or(WARN_AFTER, |every| every.times(2) + SERIES_RETRY_DELAY.times(5));
     let request = BackupRequest::Report {
         // The store caps this at its own time of day, so the maximum means "now".
@@ -145,7 +145,7 @@ fn report(job: &Job) {
 }
 
 /// If the backup belongs to a series, returns the path of the series, which is the backup's path without the date.
-fn series_of(job: &Job, path: &Path) -> Result<Option<PathBuf>, BackupError> {
+fn series_path_of(job: &BackupJob, path: &Path) -> Result<Option<PathBuf>, BackupError> {
     let location = Location::of(path)?;
     if location.is_directory() {
         return location.make_directory().map(|()| Some(path.join(DIRECTORY_SERIES)));
@@ -153,7 +153,7 @@ fn series_of(job: &Job, path: &Path) -> Result<Option<PathBuf>, BackupError> {
     let is_series = job.every.is_some() || job.keep.is_some();
     // An existing file under the undated name is fine: a series never overwrites it.
     if is_series && !path.is_file() && Target::of(path)?.is_stream() {
-        return Err(Mistake::SeriesInStream.into());
+        return Err(UsageError::SeriesInStream.into());
     }
     Ok(is_series.then(|| path.to_owned()))
 }
@@ -163,12 +163,12 @@ pub(crate) enum Destination<'a> {
     Plain(&'a Target),
     /// A new file of the series with this path. Its name is derived from the backup's header.
     Series(&'a Path),
-    /// A new base (a full backup) in the archive in this directory. The name of a base contains its [`Point`], so the name
-    /// is known only after the copy has begun.
+    /// A new base (a full backup) in the archive in this directory. The name of a base contains its [`Point`], so the
+    /// name is known only after the copy has begun.
     Base(&'a Location),
 }
 
-pub(crate) struct Copied {
+pub(crate) struct CopiedSnapshot {
     pub head: Head,
     pub point: Option<Point>,
     /// The length of the stored file.
@@ -185,10 +185,10 @@ impl From<BackupError> for CopyError {
 
 /// Copies a snapshot from a member that has reached the current revision. With `--stale`, any member will do.
 pub(crate) fn copy_from_any_source(
-    job: &Job,
+    job: &BackupJob,
     cluster: ClusterId,
     destination: Destination<'_>,
-) -> Result<Copied, BackupError> {
+) -> Result<CopiedSnapshot, BackupError> {
     let revision = if job.stale { Revision(0) } else { current_revision(job)? };
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
     let mut writer = match destination {
@@ -201,7 +201,7 @@ pub(crate) fn copy_from_any_source(
 }
 
 /// The current revision, obtained by a linearizable read.
-fn current_revision(job: &Job) -> Result<Revision, BackupError> {
+fn current_revision(job: &BackupJob) -> Result<Revision, BackupError> {
     match job.request_once(Transaction::default().operation()) {
         Err(BackupError::Request(error)) if !error.is_denial() => Err(BackupError::NoRevision(error)),
         result => Ok(result?.revision),
@@ -211,11 +211,11 @@ fn current_revision(job: &Job) -> Result<Revision, BackupError> {
 /// Copies the snapshot of `source`. Takes the already open writer from `unused_writer`, if there is one. Otherwise
 /// opens the target.
 fn copy_from(
-    job: &Job,
+    job: &BackupJob,
     cluster: ClusterId,
-    source: &Source,
+    source: &SnapshotSource,
     (destination, unused_writer): (Destination<'_>, &mut Option<Writer>),
-) -> Result<Copied, CopyError> {
+) -> Result<CopiedSnapshot, CopyError> {
     let (mut copy, head) = source.begin(&job.cluster, cluster)?;
     let (mut encoder, mut first_bytes) = Encoder::begin(&head);
     let target = match destination {
@@ -234,7 +234,7 @@ fn copy_from(
     writer.write(&first_bytes)?;
     let point = encoder.parts().point;
     match write_backup(job, copy, encoder, writer) {
-        Ok(bytes) => Ok(Copied { head, point, bytes }),
+        Ok(bytes) => Ok(CopiedSnapshot { head, point, bytes }),
         // A stream cannot be rewound for a retry.
         Err(CopyError::Member(error)) if target.is_stream() => {
             Err(BackupError::StreamCutOff { member: source.name(), error }.into())
@@ -243,7 +243,12 @@ fn copy_from(
     }
 }
 
-fn write_backup(job: &Job, copy: SnapshotCopy, mut encoder: Encoder, mut writer: Writer) -> Result<u64, CopyError> {
+fn write_backup(
+    job: &BackupJob,
+    copy: SnapshotCopy,
+    mut encoder: Encoder,
+    mut writer: Writer,
+) -> Result<u64, CopyError> {
     copy.for_each_block(|block| Ok::<_, CopyError>(writer.write(&encoder.block(block).map_err(not_a_snapshot)?)?))?;
     writer.write(&encoder.finish().map_err(not_a_snapshot)?)?;
     Ok(writer.finish(&job.checksums)?)

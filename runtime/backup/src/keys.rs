@@ -1,7 +1,7 @@
 //! The keys with which `age` encrypts and decrypts backups.
 
 use crate::{
-    error::{BackupError, Defect, Mistake},
+    error::{BackupError, Defect, UsageError},
     location::Location,
 };
 use age::{DecryptError, Decryptor, EncryptError, Encryptor, IdentityFile, stream::StreamWriter};
@@ -23,11 +23,11 @@ impl fmt::Debug for Recipient {
 }
 
 impl Recipient {
-    pub fn parse(text: &str) -> Result<Self, Mistake> {
+    pub fn parse(text: &str) -> Result<Self, UsageError> {
         #[expect(deprecated, reason = "the `age-keygen` of most systems makes only these keys")]
         let classic = text.parse::<age::x25519::Recipient>().ok().map(|key| Self(Arc::new(key)));
         let post_quantum = text.parse::<age::pq::Recipient>().ok().map(|key| Self(Arc::new(key)));
-        classic.or(post_quantum).ok_or(Mistake::NotARecipient)
+        classic.or(post_quantum).ok_or(UsageError::NotARecipient)
     }
 }
 
@@ -36,9 +36,9 @@ fn encryptor(recipients: &[Recipient]) -> Result<Encryptor, EncryptError> {
 }
 
 /// Fails for a mix of key types that `age` rejects.
-pub fn check(recipients: &[Recipient]) -> Result<(), Mistake> {
+pub fn check(recipients: &[Recipient]) -> Result<(), UsageError> {
     let result = if recipients.is_empty() { Ok(()) } else { encryptor(recipients).map(drop) };
-    result.map_err(|error| Mistake::Recipients(io::Error::other(error)))
+    result.map_err(|error| UsageError::Recipients(io::Error::other(error)))
 }
 
 /// A writer that encrypts if there are recipients.
@@ -74,9 +74,9 @@ impl<W: Write> Output<W> {
 pub struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 impl Identities {
-    pub fn read(path: &Path) -> Result<Self, Mistake> {
+    pub fn read(path: &Path) -> Result<Self, UsageError> {
         let read = || IdentityFile::from_buffer(&fs::read(path)?[..])?.into_identities().map_err(io::Error::other);
-        read().map(Self).map_err(|error| Mistake::Identities { path: path.to_owned(), error })
+        read().map(Self).map_err(|error| UsageError::Identities { path: path.to_owned(), error })
     }
 }
 
@@ -85,12 +85,12 @@ pub fn decrypt(
     input: Box<dyn Read>,
     identities: Option<&Identities>,
 ) -> Result<Box<dyn Read>, BackupError> {
-    let identities = identities.ok_or_else(|| Mistake::NoIdentity(file.input_name()))?;
+    let identities = identities.ok_or_else(|| UsageError::NoIdentity(file.input_name()))?;
     let keys = identities.0.iter().map(|identity| &**identity as &dyn age::Identity);
     match Decryptor::new_buffered(BufReader::new(input)).and_then(|decryptor| decryptor.decrypt(keys)) {
         Ok(reader) => Ok(Box::new(reader)),
-        Err(DecryptError::NoMatchingKeys) => Err(Mistake::WrongIdentity(file.input_name()).into()),
-        Err(DecryptError::Io(error)) => Err(file.unreadable()(error)),
-        Err(_) => Err(file.defective(Defect::Corrupted)),
+        Err(DecryptError::NoMatchingKeys) => Err(UsageError::WrongIdentity(file.input_name()).into()),
+        Err(DecryptError::Io(error)) => Err(file.read_error()(error)),
+        Err(_) => Err(file.defect_error(Defect::Corrupted)),
     }
 }

@@ -1,5 +1,5 @@
-//! Backups of a cluster. A [`Job`] takes them, or [follows](follow()) the cluster into an archive. An [`Archive`] reads
-//! and checks both. S3 and encryption need the feature `extras`.
+//! Backups of a cluster. A [`BackupJob`] takes them, or [follows](follow()) the cluster into an archive. An [`Archive`]
+//! reads and checks both. S3 and encryption need the feature `extras`.
 //!
 //! Calls block, and print nothing: progress and warnings for the user arrive as a [`Notice`]. The hints in errors refer
 //! to the options of `ios`.
@@ -25,14 +25,14 @@ mod timeline;
 mod verify;
 
 pub use archive::{Archive, future_threshold};
-pub use error::{BackupError, Defect, Mistake, RequestError, S3Mistake};
-pub use follow::{Schedule, follow};
+pub use error::{BackupError, Defect, RequestError, S3ConfigError, UsageError};
+pub use follow::{ArchiveSchedule, follow};
 pub use input::{Decryption, is_backup};
 pub use inspect::{Inspection, PlainBackup};
 pub use iosdb_admin::durable;
-pub use job::{CompletedBackup, Job, SERIES_RETRY_DELAY};
+pub use job::{BackupJob, CompletedBackup, SERIES_RETRY_DELAY};
 pub use keys::{Identities, Recipient};
 pub use location::Location;
-pub use notice::{Notice, Notify};
+pub use notice::{Notice, NoticeHandler};
 pub use series::parse_cluster;
 pub use target::{Checksums, Target};

@@ -2,7 +2,7 @@
 
 use crate::{
     durable,
-    error::{BackupError, Defect, Mistake},
+    error::{BackupError, Defect, UsageError},
     s3::S3Path,
 };
 use iosdb_server::GuardedPath;
@@ -31,11 +31,11 @@ impl fmt::Display for Location {
 }
 
 impl Location {
-    pub fn of(path: &Path) -> Result<Self, Mistake> {
+    pub fn of(path: &Path) -> Result<Self, UsageError> {
         let text = path.to_string_lossy();
         match text.strip_prefix("s3://") {
             Some(rest) => S3Path::parse(rest).map(Self::S3),
-            None if text.contains("://") => Err(Mistake::UnknownScheme(text.into_owned())),
+            None if text.contains("://") => Err(UsageError::UnknownScheme(text.into_owned())),
             None => Ok(Self::Local(path.to_owned())),
         }
     }
@@ -44,8 +44,8 @@ impl Location {
         matches!(self, Self::Local(path) if path.as_os_str() == "-")
     }
 
-    /// Whether this location is a directory. S3 has no directories, so an S3 path counts as a directory unless it ends in
-    /// `.backup` or `.base`.
+    /// Whether this location is a directory. S3 has no directories, so an S3 path counts as a directory unless it ends
+    /// in `.backup` or `.base`.
     pub fn is_directory(&self) -> bool {
         match self {
             Self::Local(path) => path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/"),
@@ -74,14 +74,14 @@ impl Location {
         move |error| BackupError::Io { action, name: self.to_string(), error }
     }
 
-    pub(crate) fn defective(&self, defect: Defect) -> BackupError {
+    pub(crate) fn defect_error(&self, defect: Defect) -> BackupError {
         BackupError::Defective { name: self.input_name(), defect }
     }
 
-    pub(crate) fn unreadable(&self) -> impl Fn(io::Error) -> BackupError + Copy {
+    pub(crate) fn read_error(&self) -> impl Fn(io::Error) -> BackupError + Copy {
         move |error| match error.kind() {
-            ErrorKind::UnexpectedEof => self.defective(Defect::CutOff),
-            ErrorKind::InvalidData | ErrorKind::InvalidInput => self.defective(Defect::Corrupted),
+            ErrorKind::UnexpectedEof => self.defect_error(Defect::Truncated),
+            ErrorKind::InvalidData | ErrorKind::InvalidInput => self.defect_error(Defect::Corrupted),
             _ => self.error("read")(error),
         }
     }
@@ -108,7 +108,7 @@ impl Location {
     pub fn open(&self) -> Result<Box<dyn Read>, BackupError> {
         Ok(match self {
             _ if self.is_standard_stream() && io::stdin().is_terminal() => {
-                return Err(Mistake::TerminalInput.into());
+                return Err(UsageError::TerminalInput.into());
             }
             _ if self.is_standard_stream() => Box::new(io::stdin()),
             Self::Local(path) => {

@@ -2,11 +2,11 @@
 
 use crate::{BackupError, Location};
 use iosdb_core::{ClusterId, Revision};
-use iosdb_store::archive::FollowError;
+use iosdb_store::archive::ArchiveWriterError;
 use std::{fmt, sync::Arc};
 
 /// Receives the notices, on any thread.
-pub type Notify = Arc<dyn Fn(Notice<'_>) + Send + Sync>;
+pub type NoticeHandler = Arc<dyn Fn(Notice<'_>) + Send + Sync>;
 
 pub enum Notice<'a> {
     ArchiveBegins { dir: &'a Location },
@@ -14,9 +14,9 @@ pub enum Notice<'a> {
     NewBase { dir: &'a Location, revision: Revision, bytes: u64 },
     TaskFails { name: &'a str, error: &'a BackupError },
     TaskWorksAgain { name: &'a str },
-    Follower { error: FollowError },
+    WriterFailed { error: ArchiveWriterError },
     NotListed { error: BackupError },
-    Lost { error: BackupError },
+    FileLost { error: BackupError },
     NotDrained,
     NotRecorded { error: BackupError },
     ForeignFilesKept { dir: &'a Location, cluster: ClusterId },
@@ -37,9 +37,9 @@ impl fmt::Display for Notice<'_> {
             }
             Self::TaskFails { name, error } => write!(f, "warning: {name} fails, and is tried again: {error}"),
             Self::TaskWorksAgain { name } => write!(f, "{name} works again"),
-            Self::Follower { error } => write!(f, "warning: {error}"),
+            Self::WriterFailed { error } => write!(f, "warning: {error}"),
             Self::NotListed { error } => write!(f, "warning: {error}. Files of failed uploads may outlive --keep-for"),
-            Self::Lost { error } => {
+            Self::FileLost { error } => {
                 write!(f, "warning: {error}. Check the storage; `ios backup inspect` shows what can be restored")
             }
             Self::NotDrained => {

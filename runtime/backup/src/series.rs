@@ -23,11 +23,11 @@ const DATE_LENGTH: usize = 16;
 /// part of the name because pruning needs them, and the writer cannot decrypt an encrypted file.
 pub fn dated_path(path: &Path, time: &str, cluster: ClusterId, revision: Revision) -> PathBuf {
     let (stem, suffix) = name_parts(path);
-    path.with_file_name(format!("{stem}-{}-{cluster}-{revision}{suffix}", date_of(time)))
+    path.with_file_name(format!("{stem}-{}-{cluster}-{revision}{suffix}", format_date(time)))
 }
 
 /// The date for a file name. `time` is formatted like `2026-12-22T13:40:06Z`, as in the header of a backup.
-pub fn date_of(time: &str) -> String {
+pub fn format_date(time: &str) -> String {
     time.replace(['-', ':'], "")
 }
 
@@ -45,7 +45,7 @@ fn name_parts(path: &Path) -> (String, String) {
 
 /// A file of a series.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct Dated {
+pub struct SeriesFile {
     pub date: String,
     /// `None` if the file was named by hand, without the cluster.
     pub cluster: Option<ClusterId>,
@@ -53,7 +53,7 @@ pub struct Dated {
     pub name: String,
 }
 
-impl Dated {
+impl SeriesFile {
     /// The inverse of [`dated_path`].
     pub fn parse(path: &Path, name: &str) -> Option<Self> {
         let (stem, suffix) = name_parts(path);
@@ -105,7 +105,7 @@ pub fn delete_oldest(
 ) -> Result<(), BackupError> {
     let dir = Location::of(directory_of(path))?;
     let (mut files, foreign): (Vec<_>, _) =
-        Dated::all(path, &dir.list()?).into_iter().partition(|file| file.cluster == Some(cluster));
+        SeriesFile::all(path, &dir.list()?).into_iter().partition(|file| file.cluster == Some(cluster));
     if !foreign.is_empty() {
         notify(Notice::ForeignFilesKept { dir: &dir, cluster });
     }
@@ -117,7 +117,7 @@ pub fn delete_oldest(
     let rollbacks: Vec<_> = files.windows(2).filter(|pair| pair[0].is_ahead_of(&pair[1])).collect();
     rollbacks.iter().for_each(|pair| notify(Notice::NewerBackupKept { name: &pair[0].name }));
     let is_protected =
-        |file: &Dated| file.is_ahead_of(&files[new_position]) || rollbacks.iter().any(|pair| pair.contains(file));
+        |file: &SeriesFile| file.is_ahead_of(&files[new_position]) || rollbacks.iter().any(|pair| pair.contains(file));
     let mut files: Vec<_> = files[..new_position].iter().filter(|file| !is_protected(file)).collect();
     let mut kept_count = 1;
     while kept_count < keep
@@ -127,7 +127,7 @@ pub fn delete_oldest(
             Ok(verdict) => kept_count += usize::from(verdict != Verdict::Lost),
             // The error does not fail the run, because a failed run is retried soon, and the new files of the retries
             // would push out the whole series.
-            Err(error) => notify(Notice::Lost { error }),
+            Err(error) => notify(Notice::FileLost { error }),
         }
     }
     files.iter().try_for_each(|file| dir.join(&file.name).delete())
@@ -167,7 +167,7 @@ mod tests {
         let prune = |keep, verdict| delete_oldest(&path, (&series[2], ClusterId(7)), keep, &|_| Ok(verdict), &|_| ());
         series.iter().chain(&others).for_each(|file| fs::write(file, b"").unwrap());
         prune(2, Verdict::Lost).unwrap();
-        let unreadable = |file: &Location| Err(file.unreadable()(ErrorKind::PermissionDenied.into()));
+        let unreadable = |file: &Location| Err(file.read_error()(ErrorKind::PermissionDenied.into()));
         delete_oldest(&path, (&series[2], ClusterId(7)), 2, &unreadable, &|_| ()).unwrap();
         prune(5, Verdict::Intact).unwrap();
         assert!(series.iter().all(|file| file.exists()));

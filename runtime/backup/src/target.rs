@@ -2,12 +2,12 @@
 
 use crate::{
     durable::{directory_of, remove_unlocked_parts, sync_parent},
-    error::{BackupError, Mistake, io_error},
+    error::{BackupError, UsageError, io_error},
     input::{is_backup, is_encrypted},
     keys::{Output, Recipient},
     location::{Location, drop_from_cache, open_file},
     s3::{S3Path, Upload},
-    series::Dated,
+    series::SeriesFile,
     temporary::TemporaryPath,
 };
 use flate2::{Compression, CrcWriter, write::GzEncoder};
@@ -50,16 +50,16 @@ impl Target {
         if let Location::S3(object) = Location::of(path)? {
             return Ok(Self::Object(object));
         }
-        let invalid = |mistake: fn(PathBuf) -> Mistake| Err(mistake(path.to_owned()).into());
+        let invalid = |usage_error: fn(PathBuf) -> UsageError| Err(usage_error(path.to_owned()).into());
         let existing = fs::metadata(path).ok();
         if path.as_os_str() == "-" || existing.as_ref().is_some_and(is_stdout) {
-            return if io::stdout().is_terminal() { invalid(Mistake::TerminalOutput) } else { Ok(Self::Stdout) };
+            return if io::stdout().is_terminal() { invalid(UsageError::TerminalOutput) } else { Ok(Self::Stdout) };
         }
         let guarded_path = checked_path(path)?;
         let is_directory_name = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         match existing {
             existing if is_directory_name || existing.as_ref().is_some_and(Metadata::is_dir) => {
-                invalid(Mistake::Directory)
+                invalid(UsageError::Directory)
             }
             Some(existing)
                 if !guarded_path.is_guarded()
@@ -69,7 +69,7 @@ impl Target {
             }
             // An empty file is safe to overwrite; `mktemp` creates such files.
             Some(existing) if !existing.is_file() || existing.len() > 0 && !holds_backup(path) => {
-                invalid(Mistake::WouldOverwrite)
+                invalid(UsageError::WouldOverwrite)
             }
             _ => follow_links(path).inspect(|file| remove_abandoned(file)).map(Self::File),
         }
@@ -122,7 +122,7 @@ fn follow_links(path: &Path) -> Result<PathBuf, BackupError> {
             _ => return Ok(file),
         }
     }
-    Err(Mistake::LinkLoop(path.to_owned()).into())
+    Err(UsageError::LinkLoop(path.to_owned()).into())
 }
 
 /// Whether the file is a backup. An encrypted file cannot be read without its key, so it counts as a backup if its name
@@ -181,13 +181,13 @@ impl Writer {
             .write_all(bytes)
             .and_then(|()| self.compressor.flush())
             .expect("the compressor writes to memory");
-        self.drain()
+        self.flush_compressed()
     }
 
     /// Makes the file durable under its name, and adds it to `checksums`. Returns its length.
     pub fn finish(mut self, checksums: &Checksums) -> Result<u64, BackupError> {
         self.compressor.try_finish().expect("the compressor writes to memory");
-        self.drain()?;
+        self.flush_compressed()?;
         let sink = self.output.finish().map_err(self.location.error("write"))?;
         checksums.lock().insert(self.location.name(), sink.crc().sum());
         match sink.into_inner() {
@@ -196,7 +196,7 @@ impl Writer {
         }
     }
 
-    fn drain(&mut self) -> Result<(), BackupError> {
+    fn flush_compressed(&mut self) -> Result<(), BackupError> {
         self.output.write_all(&std::mem::take(self.compressor.get_mut())).map_err(self.location.error("write"))
     }
 }
@@ -235,7 +235,7 @@ impl Sink {
                 // The only way to tell whether a device is a terminal is to open it first.
                 let file = open_file(path, OFlags::WRONLY | OFlags::NOCTTY);
                 if file.as_ref().is_ok_and(File::is_terminal) {
-                    return Err(Mistake::TerminalOutput(path.to_owned()).into());
+                    return Err(UsageError::TerminalOutput(path.to_owned()).into());
                 }
                 (file, path.as_path(), None)
             }
@@ -294,7 +294,7 @@ impl FileWriter {
 /// lock on the file.
 pub fn remove_abandoned(path: &Path) {
     remove_unlocked_parts(directory_of(path), |name| {
-        path.file_name() == Some(name.as_ref()) || Dated::parse(path, name).is_some()
+        path.file_name() == Some(name.as_ref()) || SeriesFile::parse(path, name).is_some()
     });
 }
 
@@ -307,7 +307,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("thesis.tex");
         fs::write(&path, b"precious").unwrap();
-        assert!(matches!(Target::of(&path), Err(BackupError::Mistake(Mistake::WouldOverwrite(_)))));
+        assert!(matches!(Target::of(&path), Err(BackupError::Usage(UsageError::WouldOverwrite(_)))));
         let path = root.path().join("all.ios");
         let mut writer = Writer::open(&Target::of(&path).unwrap(), &[]).unwrap();
         writer.write(b"half of it").unwrap();

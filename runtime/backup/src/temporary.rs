@@ -8,7 +8,7 @@ use std::{
 };
 
 /// The paths of all [`TemporaryPath`] values.
-static PATHS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static LIVE_PATHS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// A path that is removed on drop, or by [`remove_all`].
 pub struct TemporaryPath(PathBuf);
@@ -37,7 +37,7 @@ impl Drop for TemporaryPath {
 }
 
 fn paths() -> MutexGuard<'static, Vec<PathBuf>> {
-    PATHS.lock().unwrap_or_else(PoisonError::into_inner)
+    LIVE_PATHS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn remove(path: &Path) {

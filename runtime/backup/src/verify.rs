@@ -7,8 +7,8 @@ use crate::{
     archive::read_segment,
     error::{BackupError, Defect},
     file::check_backup,
-    input::{AGE_MAGIC, decompress, peek},
-    job::Job,
+    input::{AGE_MAGIC, decompress, starts_with},
+    job::BackupJob,
     location::Location,
     notice::Notice,
 };
@@ -16,7 +16,7 @@ use flate2::CrcReader;
 use iosdb_store::archive::{Object, Replay, Verdict};
 use std::io::{self, ErrorKind};
 
-impl Job {
+impl BackupJob {
     /// Reads a file back, and warns if it is missing or corrupted.
     pub(crate) fn verify(&self, file: &Location) -> Result<Verdict, BackupError> {
         self.read_back(file).or_else(|error| {
@@ -24,22 +24,22 @@ impl Job {
             if !is_missing && !matches!(error, BackupError::Defective { .. }) {
                 return Err(error);
             }
-            (self.notify)(Notice::Lost { error });
+            (self.notify)(Notice::FileLost { error });
             Ok(Verdict::Lost)
         })
     }
 
     /// Reads a file back, and fails if it is missing or corrupted.
     pub(crate) fn read_back(&self, file: &Location) -> Result<Verdict, BackupError> {
-        let (is_encrypted, input) = peek(file.open()?, AGE_MAGIC).map_err(file.unreadable())?;
-        let corrupted = file.defective(Defect::Corrupted);
+        let (is_encrypted, input) = starts_with(file.open()?, AGE_MAGIC).map_err(file.read_error())?;
+        let corrupted = file.defect_error(Defect::Corrupted);
         if is_encrypted {
             let Some(written) = self.checksums.lock().get(&file.name()).copied() else { return Ok(Verdict::Unknown) };
             let mut input = CrcReader::new(input);
-            io::copy(&mut input, &mut io::sink()).map_err(file.unreadable())?;
+            io::copy(&mut input, &mut io::sink()).map_err(file.read_error())?;
             return if input.crc().sum() == written { Ok(Verdict::Intact) } else { Err(corrupted) };
         }
-        let input = decompress(input).map_err(file.unreadable())?;
+        let input = decompress(input).map_err(file.read_error())?;
         match Object::parse(&file.name()) {
             Some((cluster, Object::Segment(period))) => {
                 Replay::verify(cluster, period, &read_segment(file, input)?).map_err(|_| corrupted)?;
@@ -47,7 +47,7 @@ impl Job {
             base => {
                 let head = check_backup(file, input)?;
                 if base.is_some_and(|(cluster, base)| (cluster, base.end().revision) != (head.cluster, head.revision)) {
-                    return Err(file.defective(Defect::Misnamed));
+                    return Err(file.defect_error(Defect::Misnamed));
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! The result types for keys and leases. They own their bytes.
 
 use iosdb_core::{LeaseId, Revision};
-use iosdb_store::{Event, Found, Metadata, Pair};
+use iosdb_store::{Event, Metadata, Pair, RangeResult};
 use std::{borrow::Cow, time::Duration};
 
 /// A value with the metadata of its key.
@@ -104,7 +104,7 @@ impl AsRef<[u8]> for Value {
     }
 }
 
-pub(crate) fn entries(found: &Found<'_>) -> impl Iterator<Item = Entry> {
+pub(crate) fn entries(found: &RangeResult<'_>) -> impl Iterator<Item = Entry> {
     found.pairs.items().map(entry)
 }
 

@@ -11,7 +11,7 @@ use iosdb_engine_client::{
     worker::{TaskId, Tasks},
 };
 use iosdb_net::random;
-use iosdb_store::recipes::{End, Recipe, RecipeInput, RecipeOutput, Report};
+use iosdb_store::recipes::{EndReason, Recipe, RecipeInput, RecipeOutput, Report};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub(crate) type Worker = iosdb_engine_client::worker::Worker<Recipes>;
@@ -127,7 +127,7 @@ impl Tasks for Recipes {
     /// Reports the failure to every active recipe. Their leases are not revoked, because they expire by themselves.
     fn abandon(&mut self, reason: &str) {
         for running in self.running.values_mut().filter(|running| !running.has_ended) {
-            (running.on_report)(Report::Ended(End::Failed(reason.to_owned())));
+            (running.on_report)(Report::Ended(EndReason::Failed(reason.to_owned())));
         }
     }
 }

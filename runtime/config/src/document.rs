@@ -4,7 +4,7 @@
 
 use super::{
     members::check_member,
-    settings::{SETTINGS, Setting, SettingsBuilder, in_section, removed, sections, variable},
+    settings::{SETTINGS, Setting, SettingsBuilder, env_var_name, in_section, removed_setting_error, sections},
 };
 use crate::spelling::closest_name;
 use toml::{
@@ -109,14 +109,17 @@ impl<'t> Document<'t> {
         let table =
             table.ok_or_else(|| self.error_at(table_line, format!("{section} must be a table: [{section}]")))?;
         for (key, _) in table.iter() {
-            if let Some(message) = removed(|old_section, old_key| old_section == section && old_key == key.get_ref()) {
+            if let Some(message) =
+                removed_setting_error(|old_section, old_key| old_section == section && old_key == key.get_ref())
+            {
                 return Err(self.error_at(Some(self.line_of(key.span().start)), message));
             }
         }
         let keys: Vec<_> = in_section(section).map(|setting| setting.key).collect();
         self.check_keys(table, &keys, |key| format!("unknown key \"{key}\" in [{section}]"))?;
         for setting @ &Setting { section, key, .. } in in_section(section) {
-            let variable = self.variables.iter().find(|(name, _)| section != "member" && *name == setting.variable());
+            let variable =
+                self.variables.iter().find(|(name, _)| section != "member" && *name == setting.env_var_name());
             let (origin, result) = match (variable, table.get(key)) {
                 (Some((name, text)), _) => (Origin::Variable(name.clone()), setting.set_text(builder, text)),
                 (None, Some(value)) => {
@@ -164,7 +167,9 @@ impl<'t> Document<'t> {
     fn check_variables(&self) -> Result<(), ConfigError> {
         for (name, _) in self.variables {
             let unknown = || variable_hint(name).map(|hint| format!("unknown variable; {hint}"));
-            if let Some(message) = removed(|section, key| variable(section, key) == *name).or_else(unknown) {
+            if let Some(message) =
+                removed_setting_error(|section, key| env_var_name(section, key) == *name).or_else(unknown)
+            {
                 return Err(self.error_from(&Origin::Variable(name.clone()), message));
             }
         }
@@ -206,11 +211,11 @@ impl<'t> Document<'t> {
 fn variable_hint(name: &str) -> Option<String> {
     let settings = SETTINGS.iter().filter(|setting| setting.section != "member");
     // `IOS_KEY` is not a misspelled setting: `ios watch --exec` passes it to a command, which may run `ios` again.
-    if name == "IOS_KEY" || settings.clone().any(|setting| setting.variable() == name) {
+    if name == "IOS_KEY" || settings.clone().any(|setting| setting.env_var_name() == name) {
         return None;
     }
     let name = name.strip_prefix("IOS_")?.to_lowercase();
-    let suggest = |setting: &Setting| format!("did you mean {}?", setting.variable());
+    let suggest = |setting: &Setting| format!("did you mean {}?", setting.env_var_name());
     match name.split_once('_') {
         Some(("member", _)) => None,
         Some((section, key)) if sections().contains(&section) => {

@@ -24,7 +24,7 @@ mod warnings;
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
 pub use members::{InvalidMember, Listen, MemberConfig};
-pub use memory::{Overdrawn, Reservations, StoreLimits};
+pub use memory::{BudgetExceeded, Reservations, StoreLimits};
 pub use settings::{InvalidChange, changeable_keys, cluster_values, parse_change};
 pub use spelling::closest_name;
 pub use store_settings::{BCRYPT_COSTS, EtcdVersion};
@@ -133,7 +133,7 @@ impl ClusterFile {
 
     /// Like [`Self::load`]; also returns every setting with its value and origin.
     pub fn load_with_origins(path: &Path) -> Result<(Self, Vec<ResolvedSetting>), ConfigError> {
-        let (mut file, settings) = Self::parse_with(&path.display().to_string(), &read_file(path)?, &variables())?;
+        let (mut file, settings) = Self::parse_with(&path.display().to_string(), &read_file(path)?, &env_vars())?;
         file.tls.directory = path.parent().unwrap_or(path).to_owned();
         Ok((file, settings))
     }
@@ -145,14 +145,14 @@ impl ClusterFile {
 
     /// Like [`Self::built_in`]; also returns every setting with its value and origin.
     pub fn built_in_with_origins() -> Result<(Self, Vec<ResolvedSetting>), ConfigError> {
-        Self::parse_with("built-in", &single_member_file(), &variables())
+        Self::parse_with("built-in", &single_member_file(), &env_vars())
     }
 
     /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. The text is meant
     /// for a new cluster, so two more parts are removed: the setting `replace`, because a member with
     /// `replace = "auto"` rejects `--init`, and the table `[tls]`, because its certificates are for other hosts.
     #[cfg(feature = "rewrite")]
-    pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
+    pub fn text_without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let name = path.display().to_string();
         let text = read_file(path)?;
         let members = Self::parse(&name, &text)?.members.len();
@@ -294,7 +294,7 @@ pub fn single_member_file() -> String {
 }
 
 /// The environment variables whose names begin with `IOS_`.
-pub fn variables() -> Vec<(String, String)> {
+pub fn env_vars() -> Vec<(String, String)> {
     let environment = std::env::vars_os();
     let variables =
         environment.filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
@@ -305,9 +305,9 @@ pub fn variables() -> Vec<(String, String)> {
 /// left out, so that an operator who pastes the command does not set them by accident.
 pub fn persistent_variables() -> Vec<(String, String)> {
     let kept_settings = settings::SETTINGS.iter().filter(|setting| !["member", "unsafe"].contains(&setting.section));
-    variables()
+    env_vars()
         .into_iter()
-        .filter(|(name, _)| kept_settings.clone().any(|setting| setting.variable() == *name))
+        .filter(|(name, _)| kept_settings.clone().any(|setting| setting.env_var_name() == *name))
         .collect()
 }
 

@@ -18,7 +18,7 @@ fn bounds(setting: &Setting) -> Vec<String> {
     const PHRASES: [(&str, &str); 3] =
         [(": must be ", ""), (" is not within ", "from "), (" is below the shortest, ", "at least ")];
     let bound_from_error = |value| {
-        let variable = [(setting.variable(), String::from(value))];
+        let variable = [(setting.env_var_name(), String::from(value))];
         let error = ClusterFile::parse_with("", &super::single_member_file(), &variable).err()?.message;
         let (subject, bound) = PHRASES.iter().find_map(|(phrase, prefix)| {
             error.split_once(phrase).map(|(subject, rest)| (subject, format!("{prefix}{rest}")))

@@ -41,8 +41,8 @@ pub(super) struct Setting {
     pub change: Option<fn(&SettingsBuilder) -> Change>,
 }
 
-/// Each row is a doc comment followed by `promised` or `advanced`, and `key: type => field of SettingsBuilder;`. If a row ends in
-/// `, Change::X;`, its setting can also be changed with `ios cluster set`.
+/// Each row is a doc comment followed by `promised` or `advanced`, and `key: type => field of SettingsBuilder;`. If a
+/// row ends in `, Change::X;`, its setting can also be changed with `ios cluster set`.
 macro_rules! settings {
     ($(
         [$section:literal]
@@ -274,7 +274,7 @@ settings! {
 }
 
 /// The section and key of each setting that no longer exists, and what Ios does instead.
-const REMOVED: &[(&str, &str, &str)] = &[
+const REMOVED_SETTINGS: &[(&str, &str, &str)] = &[
     ("cluster", "index_exclusivity", "a new leader uses every free index"),
     ("cluster", "implicit_commit", "every proposal carries the commit index"),
     ("journal", "persistence", "the log is synced with fdatasync, unless [unsafe] turns syncs off"),
@@ -282,13 +282,13 @@ const REMOVED: &[(&str, &str, &str)] = &[
 ];
 
 /// The error for a removed setting, if `is_set` holds for its section and key.
-pub(super) fn removed(is_set: impl Fn(&str, &str) -> bool) -> Option<String> {
-    let (section, key, instead) = REMOVED.iter().find(|(section, key, _)| is_set(section, key))?;
+pub(super) fn removed_setting_error(is_set: impl Fn(&str, &str) -> bool) -> Option<String> {
+    let (section, key, instead) = REMOVED_SETTINGS.iter().find(|(section, key, _)| is_set(section, key))?;
     Some(format!("{key} in [{section}] no longer exists: {instead}. Remove this setting"))
 }
 
 /// The environment variable for a key of a section.
-pub(super) fn variable(section: &str, key: &str) -> String {
+pub(super) fn env_var_name(section: &str, key: &str) -> String {
     format!("IOS_{section}_{key}").to_uppercase()
 }
 
@@ -326,8 +326,8 @@ impl Setting {
     }
 
     /// The environment variable that overrides this setting.
-    pub fn variable(&self) -> String {
-        variable(self.section, self.key)
+    pub fn env_var_name(&self) -> String {
+        env_var_name(self.section, self.key)
     }
 }
 
@@ -357,7 +357,7 @@ pub fn parse_change(text: &str) -> Result<Change, InvalidChange> {
     let Some((setting, change)) =
         SETTINGS.iter().filter(|setting| setting.key == key).find_map(|setting| Some((setting, setting.change?)))
     else {
-        let message = removed(|section, old_key| section == "cluster" && old_key == key);
+        let message = removed_setting_error(|section, old_key| section == "cluster" && old_key == key);
         return Err(message.map_or_else(|| InvalidChange::Unchangeable(key.to_owned()), InvalidChange::Removed));
     };
     setting.set_text(&mut builder, value.trim()).map(|()| change(&builder)).map_err(InvalidChange::Value)

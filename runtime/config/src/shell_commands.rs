@@ -7,12 +7,12 @@ use std::{
 };
 
 /// The host name of this machine.
-pub fn machine() -> String {
+pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// A command that shows which process listens on a local port.
-pub fn find_listener(port: u16) -> String {
+pub fn find_listener_command(port: u16) -> String {
     format!("ss -ltnp 'sport = :{port}'")
 }
 
@@ -40,13 +40,13 @@ pub fn program() -> String {
 }
 
 /// A command that empties a data directory, and keeps the member's files in a new directory there.
-pub fn move_aside(data: &str) -> String {
+pub fn move_aside_command(data: &str) -> String {
     let data = quoted(data.trim_end_matches('/'));
     format!("mv {data}/member \"$(mktemp -d {data}/old.{})\"", "X".repeat(4))
 }
 
 /// Wraps `command` so that root can run it as another user. That user needs no entry in `/etc/passwd`.
-pub fn as_user(Owner { user, group }: Owner, command: &str) -> String {
+pub fn command_as_user(Owner { user, group }: Owner, command: &str) -> String {
     format!("setpriv --reuid={user} --regid={group} --clear-groups env {command}")
 }
 

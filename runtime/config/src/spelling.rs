@@ -5,10 +5,10 @@ const COMPARED_CHARS_MAX: usize = 64;
 
 /// The known name that is most similar to `word`, ignoring case. `None` if no name is close enough: the edit distance
 /// may be at most a third of the word's length, or 1 for a short word.
-pub fn closest_name<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
-    let distance_max = (word.chars().count() / 3).max(1);
+pub fn closest_name<'k>(misspelled: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
+    let distance_max = (misspelled.chars().count() / 3).max(1);
     let compared = |text: &str| String::from_iter(text.chars().flat_map(char::to_lowercase).take(COMPARED_CHARS_MAX));
-    let distances = known.into_iter().map(|name| (strsim::osa_distance(&compared(word), &compared(name)), name));
+    let distances = known.into_iter().map(|name| (strsim::osa_distance(&compared(misspelled), &compared(name)), name));
     distances.filter(|(distance, _)| *distance <= distance_max).min().map(|(_, name)| name)
 }
 

@@ -456,7 +456,7 @@ fn thrifty_is_on_or_off() {
 fn a_local_cluster_does_not_inherit_automatic_replacement() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, format!("[node]\nreplace = \"auto\"\nmax_batch = 7\n{}", single_member_file())).unwrap();
-    let (settings, _) = ClusterFile::without_members(file.path()).unwrap();
+    let (settings, _) = ClusterFile::text_without_members(file.path()).unwrap();
     assert_eq!(settings, "[node]\nmax_batch = 7\n");
 }
 

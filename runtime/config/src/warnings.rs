@@ -21,8 +21,8 @@ impl ClusterFile {
             warnings.push("[unsafe] persistence: acknowledged writes do not survive a power loss".to_owned());
         }
         let survival = self.layout().survival(NodeSet::EMPTY);
-        if survival.failures() == 0 && self.members.len() > 1 {
-            let fatal = survival.stopping;
+        if survival.tolerated_failures() == 0 && self.members.len() > 1 {
+            let fatal = survival.smallest_outage_set;
             warnings
                 .push(format!("the cluster survives no failure: the loss of {fatal} would stop it; see `ios quorum`"));
         }

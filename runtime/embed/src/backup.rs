@@ -4,7 +4,7 @@ use crate::error::Error;
 use flate2::{Compression, bufread::MultiGzDecoder, write::GzEncoder};
 use iosdb_admin::{
     Cluster,
-    backup::{self, CopyError, Sha256, Source, not_a_snapshot},
+    backup::{self, CopyError, Sha256, SnapshotSource, not_a_snapshot},
     durable::{directory_of, remove_unlocked_parts, sync_parent},
 };
 use iosdb_core::{
@@ -39,20 +39,20 @@ pub(crate) fn take(access: &Cluster, revision: Revision, path: &Path) -> Result<
         .map_err(|error| Error::Backup(format!("no backup was taken: {error}")))?;
     remove_unlocked_parts(directory_of(path), |name| path.file_name() == Some(name.as_ref()));
     let temporary_path =
-        path.with_added_extension(format!("{}.part", iosdb_net::random().map_err(unwritable(path))? as u32));
+        path.with_added_extension(format!("{}.part", iosdb_net::random().map_err(write_error(path))? as u32));
     backup::copy_from_any(access, cluster, revision, |source| {
         copy(source, access, cluster, &temporary_path, path).inspect_err(|_| _ = fs::remove_file(&temporary_path))
     })
 }
 
 fn copy(
-    source: &Source,
+    source: &SnapshotSource,
     access: &Cluster,
     cluster: ClusterId,
     temporary_path: &Path,
     path: &Path,
 ) -> Result<(), CopyError<Error>> {
-    let fatal = |error| CopyError::Fatal(unwritable(path)(error));
+    let fatal = |error| CopyError::Fatal(write_error(path)(error));
     let file = File::options().write(true).create_new(true).mode(0o600).open(temporary_path).map_err(fatal)?;
     // The lock keeps `remove_unlocked_parts` from deleting the file. An error is ignored: if the file system does not
     // support locks, that function cannot lock the file either.
@@ -77,7 +77,7 @@ fn copy(
     renamed.and_then(|()| sync_parent(path)).map_err(fatal)
 }
 
-fn unwritable(path: &Path) -> impl Fn(io::Error) -> Error {
+fn write_error(path: &Path) -> impl Fn(io::Error) -> Error {
     move |error| Error::Backup(format!("cannot write {}: {error}", path.display()))
 }
 

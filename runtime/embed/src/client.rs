@@ -32,7 +32,7 @@ pub struct Client<M> {
     cluster: Cluster,
     /// Set when the member that owns this client has stopped. It holds an error, unless the member was stopped on
     /// request or removed from the cluster.
-    pub(crate) end: Arc<OnceLock<Result<(), String>>>,
+    pub(crate) exit_result: Arc<OnceLock<Result<(), String>>>,
     /// Closes after `end` is set. `None` outside a member.
     pub(crate) running: Option<Arc<Monitor<()>>>,
     machine: PhantomData<fn() -> M>,
@@ -49,7 +49,7 @@ impl<M: StateMachine> Client<M> {
 
     pub(crate) fn of(cluster: Cluster) -> Result<Self, Error> {
         let service = ServiceClient::new(&cluster.endpoints, cluster.timeout.into(), cluster.tls.clone())?;
-        Ok(Self { service, cluster, end: Arc::default(), running: None, machine: PhantomData })
+        Ok(Self { service, cluster, exit_result: Arc::default(), running: None, machine: PhantomData })
     }
 
     /// Executes `command` at most once, and returns its reply. By then, a quorum has stored the command.
@@ -222,7 +222,7 @@ impl<M: StateMachine> Client<M> {
     /// Fails if the member that owns this client has stopped. Without this check, the other members would still
     /// respond, and the application would not notice that its own member is gone.
     pub(crate) fn check_running(&self) -> Result<(), Error> {
-        match self.end.get() {
+        match self.exit_result.get() {
             None => Ok(()),
             Some(Ok(())) => Err(Error::Stopped("it was shut down, or removed from its cluster".into())),
             Some(Err(reason)) => Err(Error::Stopped(reason.clone())),

@@ -1,6 +1,6 @@
 //! The errors of members and clients.
 
-use iosdb_admin::backup::NoBackup;
+use iosdb_admin::backup::SnapshotSourceError;
 use iosdb_config::ConfigError;
 use iosdb_core::{client::WhyNotDone, message::Rejection};
 use iosdb_engine_client::{CallError, ChangeError, Effect};
@@ -50,8 +50,8 @@ pub enum Error {
     Unhealthy(String),
 }
 
-impl From<NoBackup> for Error {
-    fn from(reason: NoBackup) -> Self {
+impl From<SnapshotSourceError> for Error {
+    fn from(reason: SnapshotSourceError) -> Self {
         Self::Backup(reason.to_string())
     }
 }

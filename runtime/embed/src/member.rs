@@ -18,7 +18,7 @@ use iosdb_core::{
 use iosdb_engine_client::{Edit, NodeId, block_on, driver::query_status, monitor::monitor};
 use iosdb_net::{clock::Clock, tls::TlsMode};
 use iosdb_server::{
-    Directory, End, Leaders, LocalReads, Observer, Server, ServerConfig, ServerError, Stopper,
+    Directory, ExitReason, Leaders, LocalReads, Observer, Server, ServerConfig, ServerError, Stopper,
     health::{self, Check},
     lifecycle::{self, JoinTarget, ServerBinary},
 };
@@ -125,7 +125,8 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let others = config.file.members.iter().filter(|member| member.id != id).map(|member| member.client.clone());
         let others = Cluster { endpoints: others.collect(), ..config.cluster() };
         let deadline = now() + config.join_timeout.into();
-        let binary = &mut Embedded::<M> { settings: &settings, start: &start, others, deadline, machine: PhantomData };
+        let binary =
+            &mut EmbeddedBinary::<M> { settings: &settings, start: &start, others, deadline, machine: PhantomData };
         let marker = Some(data.join(BOOTSTRAP_FILE)).filter(|path| start == Start::Auto && path.exists());
         lifecycle::prepare(binary, data, start.intent(marker.is_some(), rejoins))?;
         let removed = marker.map_or(Ok(()), fs::remove_file);
@@ -139,12 +140,14 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let (is_running, running) = monitor(());
         client.running = Some(Arc::new(running));
         let failure = Arc::new(OnceLock::new());
-        let end = client.end.clone();
+        let end = client.exit_result.clone();
         let failure_slot = failure.clone();
         let service = Typed::<M>::default().on_failure(move |reason| _ = failure_slot.set(reason.to_owned()));
         let service = service.catching_panics(|query| catch_unwind(AssertUnwindSafe(query)).ok());
         // Starting replays the log, so a panic in `apply` can happen here.
-        let server = catch_unwind(AssertUnwindSafe(|| Server::start_with_doctor(settings, service, doctor::examine)));
+        let server = catch_unwind(AssertUnwindSafe(|| {
+            Server::start_with_doctor(settings, service, doctor::console_diagnostics)
+        }));
         let server = server.map_err(|panic| Error::Stopped(describe_panic(&*panic)))?.map_err(start_error::<M>)?;
         let observer = server.observer();
         let leaders = server.leaders();
@@ -274,7 +277,7 @@ impl<M> Member<M> {
     /// Returns [`Error::Stopped`] if the member stopped because of a failure. A call of [`Member::stop`] and a removal
     /// from the cluster are not errors.
     pub fn wait(&self) -> Result<(), Error> {
-        self.client.end.wait().clone().map_err(Error::Stopped)
+        self.client.exit_result.wait().clone().map_err(Error::Stopped)
     }
 
     /// Stops the member: hands over the leadership, finishes open requests, and releases the directory and the ports.
@@ -346,7 +349,7 @@ impl Start {
 }
 
 /// The decisions that [`lifecycle::prepare`] leaves to the server binary, for an embedded member.
-struct Embedded<'a, M> {
+struct EmbeddedBinary<'a, M> {
     settings: &'a ServerConfig,
     start: &'a Start,
     others: Cluster,
@@ -354,7 +357,7 @@ struct Embedded<'a, M> {
     machine: PhantomData<M>,
 }
 
-impl<M: StateMachine + Send> ServerBinary for Embedded<'_, M> {
+impl<M: StateMachine + Send> ServerBinary for EmbeddedBinary<'_, M> {
     type Service = Typed<M>;
     type Error = Error;
 
@@ -432,17 +435,17 @@ fn start_error<M: StateMachine>(error: ServerError) -> Error {
 
 /// Turns the way in which the server exited into the result of [`Member::wait`]. The hint of a [`Fault`] is written for
 /// the store, so some are replaced: here the most likely cause is the user's state machine.
-fn explain_exit(exit: thread::Result<End>, failure: Option<&String>) -> Result<(), String> {
+fn explain_exit(exit: thread::Result<ExitReason>, failure: Option<&String>) -> Result<(), String> {
     let reason = match (exit, failure) {
-        (Ok(End::Stopped | End::Fenced(Fault::Removed { .. })), _) => return Ok(()),
-        (Ok(End::Fenced(Fault::Memory)), Some(reason)) => reason.clone(),
-        (Ok(End::Fenced(Fault::State { index })), _) => format!(
+        (Ok(ExitReason::Stopped | ExitReason::Fenced(Fault::Removed { .. })), _) => return Ok(()),
+        (Ok(ExitReason::Fenced(Fault::Memory)), Some(reason)) => reason.clone(),
+        (Ok(ExitReason::Fenced(Fault::State { index })), _) => format!(
             "up to index {index}, its replies or checksums differ from those of other members. Either `apply` is not \
              deterministic (a HashMap, a clock, a field that is not saved), or it has changed without a new `VERSION`. \
              Empty the directory of this member, and start it with `join` and the program that the others run"
         ),
-        (Ok(End::Fenced(fault)), _) => fault.to_string(),
-        (Ok(End::Poll(error)), _) => format!("cannot wait for events: {error}"),
+        (Ok(ExitReason::Fenced(fault)), _) => fault.to_string(),
+        (Ok(ExitReason::Poll(error)), _) => format!("cannot wait for events: {error}"),
         (Err(panic), _) => describe_panic(&*panic),
     };
     tracing::error!("this member has stopped: {reason}");

@@ -310,7 +310,7 @@ impl Operator {
     /// not proposed.
     fn propose(&mut self, membership: &Membership, change: &Change, force: bool) -> Result<(), ChangeError> {
         let request = Admin::ChangeMembers { change: Box::new(change.clone()), force };
-        match self.send_to_leader(&ClientRequest::new(0, request.at(membership.node))) {
+        match self.send_to_leader(&ClientRequest::new(0, request.relay_to(membership.node))) {
             Ok(ClientResponse::Rejected { rejection, .. }) if rejection.rules_out_execution() => {
                 Err(ChangeError::Refused(rejection))
             }
@@ -387,8 +387,10 @@ fn membership_through(cluster: ClusterId, target: &Target, timeout: Nanos) -> Re
         other => Err(MemberError::from_response(other)),
     };
     let own = query(Admin::Membership.into())?;
-    let relayed =
-        own.leader.filter(|leader| *leader != own.node).and_then(|leader| query(Admin::Membership.at(leader)).ok());
+    let relayed = own
+        .leader
+        .filter(|leader| *leader != own.node)
+        .and_then(|leader| query(Admin::Membership.relay_to(leader)).ok());
     Ok(relayed.filter(|membership| membership.in_force.epoch >= own.in_force.epoch).unwrap_or(own))
 }
 

@@ -30,8 +30,8 @@ impl EncodedReply {
     pub fn of(outcome: Outcome) -> Result<Self, CallError> {
         match outcome {
             Outcome::Done { revision, reply } => Ok(Self { revision, reply }),
-            Outcome::NotDone { why: reason } => Err(CallError::NotDone(reason)),
-            Outcome::Unknown { why: reason } => Err(CallError::Unknown(reason)),
+            Outcome::NotDone { reason } => Err(CallError::NotDone(reason)),
+            Outcome::Unknown { reason } => Err(CallError::Unknown(reason)),
         }
     }
 }

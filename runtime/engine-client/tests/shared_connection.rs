@@ -7,7 +7,7 @@ use iosdb_core::{
     client::{ClientOptions, Outcome},
     message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Rejection, RequestKey},
     service::Access,
-    wire::{Encoder, FrameReader, SmallPayloads},
+    wire::{Encoder, FrameReader, PayloadArena},
 };
 use iosdb_engine_client::driver::{Driver, DriverOptions};
 use std::{
@@ -51,7 +51,7 @@ impl Node {
             let mut scratch = [0; 4096];
             while let Ok(read @ 1..) = peer.socket.read(&mut scratch) {
                 let mut bytes = &scratch[..read];
-                while let Some(request) = peer.reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
+                while let Some(request) = peer.reader.read(&mut bytes, &mut PayloadArena::default()).unwrap() {
                     peer.handle(request);
                 }
             }
@@ -210,7 +210,7 @@ fn all_slots_stay_with_the_cluster_that_one_of_them_has_found() {
         completion = driver.completions().find(|finished| finished.operation == second);
         completion.is_some()
     });
-    let Outcome::NotDone { why: reason } = completion.unwrap().outcome else { panic!("expected `NotDone`") };
+    let Outcome::NotDone { reason } = completion.unwrap().outcome else { panic!("expected `NotDone`") };
     assert!(reason.to_string().contains("belongs to cluster 00000000000000000000000000000002"), "{reason}");
     assert!(node.peers.iter().all(|peer| peer.writes.is_empty()), "the other cluster was asked to write");
 }

@@ -16,7 +16,7 @@
 //! pipe.register(poll.registry(), Token(0))?;
 //! pipe.push_chunks(&["hello".into()]);
 //! poll.poll(&mut events, None)?;
-//! events.iter().for_each(|event| pipe.ready(event));
+//! events.iter().for_each(|event| pipe.record_readiness(event));
 //! pipe.flush()?;
 //! assert_eq!(client.peek(&mut [0; 8])?, 5);
 //! # Ok::<(), Box<dyn std::error::Error>>(())

@@ -209,7 +209,7 @@ impl Listener {
         }
     }
 
-    /// Registers the socket with a poll. Pass the poll's events to [`Listener::ready`].
+    /// Registers the socket with a poll. Pass the poll's events to [`Listener::record_readiness`].
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         self.sockets.iter_mut().try_for_each(|(socket, _)| match socket {
             Socket::Tcp(socket) => registry.register(socket, token, Interest::READABLE),
@@ -218,7 +218,7 @@ impl Listener {
     }
 
     /// Records that the poll reported waiting connections. A backoff in progress continues.
-    pub fn ready(&mut self) {
+    pub fn record_readiness(&mut self) {
         self.next_accept_at = self.next_accept_at.or(Some(Time::ZERO));
     }
 
@@ -243,7 +243,7 @@ impl Listener {
         for _ in 0..ACCEPTS_PER_ITERATION {
             let (socket, scheme) = &self.sockets[index];
             match socket.accept() {
-                Ok((pipe, address)) => match self.set_up(pipe, *scheme) {
+                Ok((pipe, address)) => match self.configure_pipe(pipe, *scheme) {
                     Ok(pipe) => accepted.push((pipe, address)),
                     Err(error) => self.log_failure(now, &error),
                 },
@@ -258,7 +258,7 @@ impl Listener {
         Some(Time::ZERO)
     }
 
-    fn set_up(&self, pipe: Pipe, scheme: Scheme) -> io::Result<Pipe> {
+    fn configure_pipe(&self, pipe: Pipe, scheme: Scheme) -> io::Result<Pipe> {
         pipe.set_nodelay()?;
         Ok(match self.certificates.as_ref().filter(|_| scheme != Scheme::Plaintext) {
             Some(certificates) if scheme == Scheme::Both || certificates.accepts_plaintext() => {

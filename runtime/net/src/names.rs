@@ -95,6 +95,17 @@ pub struct Resolver<K> {
 
 type LookupResult = (String, io::Result<Vec<SocketAddr>>);
 
+/// A finished lookup of a [`Resolver`].
+#[derive(Debug)]
+pub struct Lookup<K> {
+    /// The name, as `host:port`.
+    pub name: String,
+    /// The requesters that have not cancelled.
+    pub requesters: Vec<K>,
+    /// A successful lookup has at least one address.
+    pub addresses: io::Result<Vec<SocketAddr>>,
+}
+
 impl<K: PartialEq> Resolver<K> {
     /// Every finished lookup wakes the loop through `waker`.
     pub fn new(waker: Arc<Waker>) -> Self {
@@ -123,15 +134,14 @@ impl<K: PartialEq> Resolver<K> {
         self.waiting.values_mut().for_each(|waiting| waiting.retain(|other| other != requester));
     }
 
-    /// The next finished lookup: the name, its requesters, and the result. A successful result has at least one
-    /// address.
-    pub fn next_result(&mut self) -> Option<(String, Vec<K>, io::Result<Vec<SocketAddr>>)> {
+    /// Returns the next finished lookup.
+    pub fn next_result(&mut self) -> Option<Lookup<K>> {
         if self.waiting.is_empty() {
             return None;
         }
         let (name, addresses) = self.results.try_recv().ok()?;
-        let waiting = self.waiting.remove(&name).unwrap_or_default();
-        Some((name, waiting, addresses))
+        let requesters = self.waiting.remove(&name).unwrap_or_default();
+        Some(Lookup { name, requesters, addresses })
     }
 }
 
@@ -187,8 +197,8 @@ mod tests {
                 break lookup;
             }
         };
-        assert_eq!((lookup.0.as_str(), lookup.1.as_slice()), ("localhost:7200", ["a", "c"].as_slice()));
-        assert!(lookup.2.unwrap().iter().all(|address| address.port() == 7200));
+        assert_eq!((lookup.name.as_str(), lookup.requesters.as_slice()), ("localhost:7200", ["a", "c"].as_slice()));
+        assert!(lookup.addresses.unwrap().iter().all(|address| address.port() == 7200));
         assert!(resolver.next_result().is_none());
     }
 }

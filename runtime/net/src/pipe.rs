@@ -26,7 +26,7 @@ const RETAINED_MAX: usize = 8 << 10;
 /// Maximum bytes read from one connection in one loop iteration, so that a busy connection cannot starve others.
 const READ_PER_ITERATION_MAX: usize = 256 << 10;
 /// The first byte of a TLS handshake. No other protocol on the ports of Ios begins with this byte.
-const TLS_HANDSHAKE: u8 = 0x16;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
 /// A connection. Its owner reads and writes plaintext, with or without TLS.
 #[derive(Debug)]
@@ -115,7 +115,7 @@ impl Pipe {
         self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
 
-    /// Registers the socket with a poll. Pass the poll's events to [`Pipe::ready`].
+    /// Registers the socket with a poll. Pass the poll's events to [`Pipe::record_readiness`].
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         registry.register(&mut self.socket, token, Interest::READABLE | Interest::WRITABLE)
     }
@@ -168,7 +168,7 @@ impl Pipe {
     }
 
     /// Records a readiness event from the poll.
-    pub fn ready(&mut self, event: &mio::event::Event) {
+    pub fn record_readiness(&mut self, event: &mio::event::Event) {
         self.is_read_closed |= event.is_read_closed() || event.is_error();
         self.is_readable |= event.is_readable() || self.is_read_closed;
         self.is_writable |= event.is_writable() || event.is_write_closed() || event.is_error();
@@ -185,7 +185,7 @@ impl Pipe {
     }
 
     /// Bytes waiting to be sent.
-    pub fn queued(&self) -> usize {
+    pub fn queued_bytes(&self) -> usize {
         self.queued_bytes + self.tls.as_ref().map_or(0, |tls| tls.unsent())
     }
 
@@ -234,13 +234,13 @@ impl Pipe {
         bytes: &[u8],
         consume: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        if mem::take(&mut self.is_tls_undecided) && bytes.first() != Some(&TLS_HANDSHAKE) {
+        if mem::take(&mut self.is_tls_undecided) && bytes.first() != Some(&TLS_HANDSHAKE_BYTE) {
             self.tls = None;
         }
         let Some(tls) = &mut self.tls else { return consume(bytes) };
         // If the client has disconnected while its ClientHello waited to be read, skip the handshake, which would only
         // delay other connections.
-        if self.is_read_closed && !tls.has_received_data() && bytes.first() == Some(&TLS_HANDSHAKE) {
+        if self.is_read_closed && !tls.has_received_data() && bytes.first() == Some(&TLS_HANDSHAKE_BYTE) {
             return Err(PipeError::Closed.into());
         }
         let mut result = Ok(());
@@ -328,7 +328,7 @@ impl Pipe {
 
     /// The memory that the send queue holds, in bytes. A chunk is freed only when all of it is sent.
     pub fn held_bytes(&self) -> usize {
-        self.queued() + self.sent_bytes_of_first_chunk
+        self.queued_bytes() + self.sent_bytes_of_first_chunk
     }
 
     /// Queues the `close_notify` alert, if TLS is in use. Nothing may be queued afterwards.

@@ -1,6 +1,6 @@
 //! A read buffer that many connections share.
 
-use iosdb_core::wire::SmallPayloads;
+use iosdb_core::wire::PayloadArena;
 
 /// Maximum bytes read with one system call.
 const SCRATCH_BYTES: usize = 64 << 10;
@@ -11,11 +11,11 @@ const SCRATCH_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub struct ReadBuffer {
     pub scratch: Vec<u8>,
-    pub payloads: SmallPayloads,
+    pub payloads: PayloadArena,
 }
 
 impl Default for ReadBuffer {
     fn default() -> Self {
-        Self { scratch: vec![0; SCRATCH_BYTES], payloads: SmallPayloads::default() }
+        Self { scratch: vec![0; SCRATCH_BYTES], payloads: PayloadArena::default() }
     }
 }

@@ -53,8 +53,8 @@ impl<M: Framed> Stream<M> {
     }
 
     /// Records a readiness event from the poll.
-    pub fn ready(&mut self, event: &mio::event::Event) {
-        self.pipe.ready(event);
+    pub fn record_readiness(&mut self, event: &mio::event::Event) {
+        self.pipe.record_readiness(event);
     }
 
     /// Whether data may be available.
@@ -63,8 +63,8 @@ impl<M: Framed> Stream<M> {
     }
 
     /// Bytes waiting to be sent.
-    pub fn queued(&self) -> usize {
-        self.pipe.queued()
+    pub fn queued_bytes(&self) -> usize {
+        self.pipe.queued_bytes()
     }
 
     /// Passes each received message to `consume`. Stops after the number of bytes that one connection may read per

@@ -40,7 +40,7 @@ impl Timer {
     }
 
     /// Call this when the poll returned the timer's event.
-    pub fn fired(&mut self) {
+    pub fn record_fired(&mut self) {
         self.fires_at = Time::ZERO;
     }
 }
@@ -118,7 +118,7 @@ mod tests {
             let started_at = clock.now();
             assert_eq!(timer.timeout(started_at, Some(started_at + delay)), None, "the timer ends the wait");
             poll.poll(&mut events, None).unwrap();
-            timer.fired();
+            timer.record_fired();
             clock.now().since(started_at)
         };
         let shortest = (0..20).map(|_| wait()).min().unwrap();
@@ -138,7 +138,7 @@ mod tests {
         poll.poll(&mut events, None).unwrap();
         assert!(!events.is_empty(), "the timer fires at `soon`, although the last deadline was `later`");
         // After firing, the timer is set again, even though `now` is still before the old deadline.
-        timer.fired();
+        timer.record_fired();
         assert_eq!((timer.timeout(now, Some(later)), timer.fires_at), (None, later));
     }
 }

@@ -24,14 +24,14 @@ const REMEMBERED_MAX: usize = 64;
 const RESPONSE_TIMEOUT: Nanos = Nanos::secs(30);
 
 /// An operator's request that has no response yet.
-struct Pending {
+struct PendingRequest {
     client: (ConnectionId, RequestKey),
     caller: Caller,
     request: String,
     deadline: Time,
 }
 
-impl Pending {
+impl PendingRequest {
     fn log(&self, outcome: &str) {
         let Self { caller, request, .. } = self;
         tracing::info!(target: "audit", %caller, %request, outcome, "administration answered");
@@ -43,7 +43,7 @@ pub(crate) struct AuditLog {
     /// The last index of the log when the member started. The previous process may already have written audit lines for
     /// the changes up to this index. There is no record of which ones, so these changes are logged as "replayed" rather
     /// than omitted.
-    recovered: Index,
+    last_index_at_startup: Index,
     /// The rate limiter of each tenant. The key `None` holds the limiter that all further tenants share.
     limiters: BTreeMap<Option<Tenant>, LogLimiter>,
     limiters_reset_at: Time,
@@ -54,12 +54,12 @@ pub(crate) struct AuditLog {
     /// The callers with a logged read since the limiters were reset. Only a caller's first read is logged, because a
     /// continuous backup reads several times a second.
     readers: VecDeque<Caller>,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingRequest>,
 }
 
 impl AuditLog {
     pub(crate) fn new(recovered: Index) -> Self {
-        Self { recovered, ..Self::default() }
+        Self { last_index_at_startup: recovered, ..Self::default() }
     }
 
     #[inline]
@@ -98,13 +98,13 @@ impl AuditLog {
     #[cold]
     fn log(&mut self, now: Time, event: &NodeEvent) {
         match event {
-            NodeEvent::Audit { index, caller, what: description } if *index <= self.recovered => {
+            NodeEvent::Audit { index, caller, description } if *index <= self.last_index_at_startup => {
                 tracing::info!(target: "audit", %caller, what = %description, %index, "replayed");
             }
-            NodeEvent::Audit { index, caller, what: description } => {
+            NodeEvent::Audit { index, caller, description } => {
                 tracing::info!(target: "audit", %caller, what = %description, %index, "changed")
             }
-            NodeEvent::AuditedRead { caller, what: description } if !self.readers.contains(caller) => {
+            NodeEvent::AuditedRead { caller, description } if !self.readers.contains(caller) => {
                 tracing::info!(target: "audit", %caller, what = %description, "read");
                 self.readers.push_front(caller.clone());
                 self.readers.truncate(REMEMBERED_MAX);
@@ -127,7 +127,7 @@ impl AuditLog {
                 if self.pending.len() == REMEMBERED_MAX {
                     self.pending.drain(..1).for_each(|oldest| oldest.log("unknown"));
                 }
-                self.pending.push_back(Pending {
+                self.pending.push_back(PendingRequest {
                     client: (connection, RequestKey::Tag(tag)),
                     caller: caller.clone(),
                     request: request.to_string(),

@@ -3,7 +3,7 @@
 use iosdb_core::message::Certificate;
 use iosdb_net::{
     clock::unix_seconds,
-    tls::{Certificates, NO_END, TlsStatus},
+    tls::{Certificates, NEVER_EXPIRES, TlsStatus},
 };
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ impl PortCertificates {
         Some(Certificate {
             others: BTreeSet::from_iter(other_expiries).into_iter().collect(),
             not_before: first_to_expire.map_or(0, |status| status.valid_from),
-            not_after: first_to_expire.map_or(NO_END, |status| status.expires),
+            not_after: first_to_expire.map_or(NEVER_EXPIRES, |status| status.expires),
             reload_error: statuses.iter().find_map(|status| status.reload_error.clone()),
             is_for_servers: statuses.iter().all(|status| status.is_for_servers),
             defect: statuses.iter().find_map(|status| status.defect.clone()),

@@ -20,14 +20,14 @@ const WAITING_PER_TENANT_MAX: usize = 16;
 const COST_BYTES: usize = 4 << 10;
 
 /// One member's part of the result: its encoded reply, or the reason why there is none.
-pub(crate) type Part = Result<Vec<u8>, Silence>;
-pub(crate) type Parts = BTreeMap<NodeId, Part>;
+pub(crate) type MemberReply = Result<Vec<u8>, NoReplyReason>;
+pub(crate) type MemberReplies = BTreeMap<NodeId, MemberReply>;
 
-const NO_RESPONSE: Part = Err(Silence::Timeout);
+const NO_RESPONSE: MemberReply = Err(NoReplyReason::Timeout);
 
 /// Why a cluster-wide query has no reply from a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Silence {
+pub enum NoReplyReason {
     NoLink,
     Timeout,
     /// The member runs a version that does not support cluster-wide queries, or that replies in another format.
@@ -36,7 +36,7 @@ pub enum Silence {
     StalePermissions,
 }
 
-impl Silence {
+impl NoReplyReason {
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::NoLink => "there is no link to it",
@@ -55,16 +55,16 @@ pub(crate) struct ClusterQueryRequest {
     pub(crate) caller: Caller,
 }
 
-struct Running {
+struct RunningQuery {
     request: ClusterQueryRequest,
     deadline: Time,
-    parts: Parts,
+    parts: MemberReplies,
 }
 
 pub(crate) struct ClusterQueries {
     waiting: FairQueue<ClusterQueryRequest>,
     next_start: Time,
-    running: BTreeMap<u64, Running>,
+    running: BTreeMap<u64, RunningQuery>,
     last_number: u64,
 }
 
@@ -115,21 +115,21 @@ impl ClusterQueries {
         let parts = members.iter().map(|member| (*member, NO_RESPONSE)).collect();
         self.running.insert(
             self.last_number,
-            Running { request: request.clone(), deadline: now + timeout.max(TIMEOUT), parts },
+            RunningQuery { request: request.clone(), deadline: now + timeout.max(TIMEOUT), parts },
         );
         Some((self.last_number, request))
     }
 
     /// Records a member's reply to the query with this number. It is ignored if that query has already finished.
-    pub(crate) fn record(&mut self, number: u64, member: NodeId, part: Part) {
+    pub(crate) fn record(&mut self, number: u64, member: NodeId, part: MemberReply) {
         if let Some(cluster_query) = self.running.get_mut(&number) {
             cluster_query.parts.entry(member).and_modify(|awaited| *awaited = part);
         }
     }
 
     /// Takes a query that is complete or has timed out.
-    pub(crate) fn take_finished(&mut self, now: Time) -> Option<(ClusterQueryRequest, Parts)> {
-        let is_finished = |cluster_query: &Running| {
+    pub(crate) fn take_finished(&mut self, now: Time) -> Option<(ClusterQueryRequest, MemberReplies)> {
+        let is_finished = |cluster_query: &RunningQuery| {
             cluster_query.deadline <= now || cluster_query.parts.values().all(|part| *part != NO_RESPONSE)
         };
         let number = *self.running.iter().find(|(_, cluster_query)| is_finished(cluster_query))?.0;

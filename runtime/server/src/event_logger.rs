@@ -53,7 +53,7 @@ kinds! {
     LeaseRead "lease_read",
     LeaseExpired "lease_lapsed",
     Repaired "repaired",
-    Whole "repair_complete",
+    LogRepaired "repair_complete",
     DiskFull "disk_full",
     Fetching "fetching",
     Retransmitted "retransmitted",
@@ -80,8 +80,8 @@ kinds! {
     Audit "audit",
     AuditedRead "audited_read",
     Denied "denied",
-    Timed "timed",
-    Resized "resized",
+    TimeOfDayBatch "timed",
+    CapacitiesBatch "resized",
     LimitReached "limit_reached",
 }
 
@@ -111,7 +111,7 @@ impl NodeEventLogger {
     pub(crate) fn new(registry: &Registry) -> Self {
         let counts: [Counter; NAMES.len()] = std::array::from_fn(|_| Counter::default());
         let help = "Trace events inside the member, for developers. Their names may change";
-        registry.labeled("ios_events_total", help, "event", NAMES.iter().zip(counts.clone()));
+        registry.declare_labeled("ios_events_total", help, "event", NAMES.iter().zip(counts.clone()));
         let declare = |kind: Kind, name, help| _ = registry.declare(name, help, counts[kind as usize].clone());
         declare(Kind::Promised, "ios_elections_total", "Elections that this member has taken part in");
         let help = "Comparisons in which the state of another member differed from this member's";
@@ -162,8 +162,8 @@ fn log_if_verbose(event: &NodeEvent) -> bool {
         | NodeEvent::Candidate { .. }
         | NodeEvent::Promised { .. }
         | NodeEvent::Repeated { .. }
-        | NodeEvent::Timed { .. }
-        | NodeEvent::Resized { .. }
+        | NodeEvent::TimeOfDayBatch { .. }
+        | NodeEvent::CapacitiesBatch { .. }
         | NodeEvent::Repaired { .. }
         | NodeEvent::Fetching { .. }
         | NodeEvent::SnapshotBegun { .. }
@@ -212,17 +212,17 @@ fn log(event: &NodeEvent, is_voter: bool) {
         }
         NodeEvent::Bootstrapped { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
         NodeEvent::Verified { peer, incarnation } => tracing::info!(%peer, %incarnation, "connected to peer"),
-        NodeEvent::LinkRejected { peer, why: reason } => {
+        NodeEvent::LinkRejected { peer, reason } => {
             tracing::warn!(%peer, why = %reason, "a link between this member and a peer is refused")
         }
         NodeEvent::Leading { view, recovered } => tracing::info!(%view, %recovered, "leading"),
         NodeEvent::WindowOpened { view, commit_index } => tracing::info!(%view, %commit_index, "taking requests"),
-        NodeEvent::SteppedDown { view, why: reason } => tracing::info!(%view, why = ?reason, "stepped down"),
+        NodeEvent::SteppedDown { view, reason } => tracing::info!(%view, why = ?reason, "stepped down"),
         NodeEvent::HandingOver { to } => tracing::info!(%to, "handing over to a member with a better role"),
         NodeEvent::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new configuration is in force"),
         NodeEvent::Quarantined(reason) => tracing::error!("this member is in quarantine: {reason}"),
         NodeEvent::Shed => tracing::warn!("overloaded: a write was refused, because it could not be committed in time"),
-        NodeEvent::Whole => tracing::info!("all lost records are repaired"),
+        NodeEvent::LogRepaired => tracing::info!("all lost records are repaired"),
         NodeEvent::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
         NodeEvent::BatchUnreadable { index } => {
             tracing::warn!(%index, "a record of the log is damaged; a snapshot will replace it. Check the disk");
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn events_for_operators_are_rate_limited_per_peer() {
         let mut logger = NodeEventLogger::new(&Registry::default());
-        let rejected = |peer| NodeEvent::LinkRejected { peer: NodeId(peer), why: LinkRejection::Cluster };
+        let rejected = |peer| NodeEvent::LinkRejected { peer: NodeId(peer), reason: LinkRejection::Cluster };
         for ms in 0..5000 {
             logger.record(Time(1) + Nanos::millis(ms), &rejected(1), true);
             logger.record(Time(1) + Nanos::millis(ms), &NodeEvent::Ignored(Ignored::NotAMember), true);
@@ -267,7 +267,9 @@ mod tests {
     #[test]
     fn events_are_counted_by_name() {
         let mut logger = NodeEventLogger::new(&Registry::default());
-        for event in [NodeEvent::Whole, NodeEvent::Ignored(Ignored::NotAMember), NodeEvent::Ignored(Ignored::OldView)] {
+        for event in
+            [NodeEvent::LogRepaired, NodeEvent::Ignored(Ignored::NotAMember), NodeEvent::Ignored(Ignored::OldView)]
+        {
             logger.record(Time(1), &event, true);
         }
         assert_eq!(logger.summary(), "ignored=2 repair_complete=1");

@@ -17,14 +17,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub enum Scope {
     Full,
     /// The connection was opened beyond the connection limit.
-    Surplus,
+    OverLimit,
     /// The connection uses the `metrics` address.
     Monitoring,
 }
 
 /// What the server knows about the other end of a connection.
 #[derive(Debug)]
-pub struct Remote {
+pub struct RemoteClient {
     pub caller: Caller,
     pub scope: Scope,
     pub has_tls: bool,
@@ -33,7 +33,7 @@ pub struct Remote {
 }
 
 /// The caller of a native connection after its login. An error means that the password could not be checked.
-pub type Login = (ConnectionId, Result<Caller, String>);
+pub type LoginResult = (ConnectionId, Result<Caller, String>);
 
 /// A message on a native connection, or a fault injected into it. See [`Gateway::intercept`].
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub enum Traffic {
 /// Implements the protocols other than the native one, for one thread. The server may pass the id of any connection,
 /// including a native or a closed one. The default methods suit a gateway that keeps no connections.
 pub trait Gateway {
-    fn connect(&mut self, id: ConnectionId, remote: Remote);
+    fn connect(&mut self, id: ConnectionId, remote: RemoteClient);
     fn set_scope(&mut self, _id: ConnectionId, _scope: Scope) {}
     fn receive(&mut self, _id: ConnectionId, _bytes: &[u8]) {}
     /// The client has closed its sending direction, but may still wait for responses.
@@ -55,10 +55,10 @@ pub trait Gateway {
     fn disconnect(&mut self, id: ConnectionId);
 
     /// Checks the password of a native connection. [`Gateway::serve`] returns the result.
-    fn log_in(&mut self, id: ConnectionId, remote: Remote, credentials: Credentials);
+    fn log_in(&mut self, id: ConnectionId, remote: RemoteClient, credentials: Credentials);
 
     /// Whether all traffic of native connections goes to [`Gateway::intercept`]. The server calls this only once.
-    fn intercepts(&self) -> bool {
+    fn injects_faults(&self) -> bool {
         false
     }
     /// Returns the traffic to deliver at once, or `None` if the gateway holds it back.
@@ -66,17 +66,17 @@ pub trait Gateway {
         Some(traffic)
     }
     /// The traffic that was held back, and that the last [`Gateway::serve`] has released.
-    fn take_released(&mut self) -> Vec<(ConnectionId, Traffic)> {
+    fn take_released_traffic(&mut self) -> Vec<(ConnectionId, Traffic)> {
         Vec::new()
     }
 
     /// The connections with new output.
-    fn take_unsent(&mut self) -> BTreeSet<ConnectionId> {
+    fn take_connections_with_output(&mut self) -> BTreeSet<ConnectionId> {
         BTreeSet::new()
     }
     fn take_output(&mut self, id: ConnectionId) -> Bytes;
     /// The connections to close after their last output, each with the reason.
-    fn take_closed(&mut self) -> Vec<(ConnectionId, String)>;
+    fn take_closed_connections(&mut self) -> Vec<(ConnectionId, String)>;
 
     /// Whether [`Gateway::serve`] has work without waiting for anything.
     fn is_active(&self) -> bool;
@@ -92,20 +92,20 @@ pub trait Gateway {
         false
     }
     /// Advances all requests, and appends inputs for the node to `inputs`.
-    fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<Login>;
+    fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<LoginResult>;
     /// Called instead of `serve` until the node is open. With `lacks_data`, the member is waiting to join a cluster.
     fn serve_without_node(&mut self, _now: Time, _lacks_data: bool) {}
-    fn node_responded(&mut self, _now: Time, _local: ConnectionId, _response: ClientResponse) {}
-    fn node_closed(&mut self, _now: Time, _local: ConnectionId) {}
+    fn on_node_response(&mut self, _now: Time, _local: ConnectionId, _response: ClientResponse) {}
+    fn on_node_close(&mut self, _now: Time, _local: ConnectionId) {}
     /// Aborts all requests, because the node has stopped.
     fn stop(&mut self, _now: Time) {}
 
     /// Whether the gateway accepts more input on a connection. False while it waits for the client to read a response.
-    fn takes_input(&self, _id: ConnectionId) -> bool {
+    fn accepts_input(&self, _id: ConnectionId) -> bool {
         true
     }
     /// Whether the head of a first request has arrived.
-    fn is_identified(&self, _id: ConnectionId) -> bool {
+    fn has_identified_protocol(&self, _id: ConnectionId) -> bool {
         false
     }
     /// Whether a request is arriving or in progress, so that the connection must not be evicted as idle.
@@ -113,7 +113,7 @@ pub trait Gateway {
         false
     }
     /// Whether a request is in progress that may never finish by itself.
-    fn has_call(&self, _id: ConnectionId) -> bool {
+    fn has_active_call(&self, _id: ConnectionId) -> bool {
         false
     }
     /// Whether any request on the connection has had a valid token or password. This lifts the limits for
@@ -148,7 +148,7 @@ pub trait Gateway {
     }
     /// Aborts requests to free about `bytes`, and returns how many it has freed. If the requests hold less than
     /// `held_min`, returns `None`, and the server closes the connection.
-    fn shed(&mut self, _id: ConnectionId, _bytes: usize, _held_min: usize) -> Option<usize> {
+    fn shed_memory(&mut self, _id: ConnectionId, _bytes: usize, _held_min: usize) -> Option<usize> {
         None
     }
 
@@ -169,11 +169,11 @@ const REJECTION: &str = "HTTP/1.1 501 Not Implemented\r\nContent-Type: text/plai
 pub(crate) struct NativeOnly {
     closed: Vec<(ConnectionId, String)>,
     awaiting_rejection: BTreeSet<ConnectionId>,
-    logins: Vec<Login>,
+    logins: Vec<LoginResult>,
 }
 
 impl Gateway for NativeOnly {
-    fn connect(&mut self, id: ConnectionId, _: Remote) {
+    fn connect(&mut self, id: ConnectionId, _: RemoteClient) {
         self.closed.push((id, "it does not speak the native protocol".to_owned()));
         self.awaiting_rejection.insert(id);
     }
@@ -183,15 +183,15 @@ impl Gateway for NativeOnly {
     }
 
     /// Rejects every password. The service decides what a caller with rejected credentials may do.
-    fn log_in(&mut self, id: ConnectionId, remote: Remote, _: Credentials) {
-        self.logins.push((id, Ok(remote.caller.rejected())));
+    fn log_in(&mut self, id: ConnectionId, remote: RemoteClient, _: Credentials) {
+        self.logins.push((id, Ok(remote.caller.with_rejected_credentials())));
     }
 
     fn take_output(&mut self, id: ConnectionId) -> Bytes {
         if self.awaiting_rejection.remove(&id) { REJECTION.into() } else { Bytes::new() }
     }
 
-    fn take_closed(&mut self) -> Vec<(ConnectionId, String)> {
+    fn take_closed_connections(&mut self) -> Vec<(ConnectionId, String)> {
         std::mem::take(&mut self.closed)
     }
 
@@ -199,7 +199,7 @@ impl Gateway for NativeOnly {
         !self.logins.is_empty()
     }
 
-    fn serve(&mut self, _: Time, _: NodeStatus, _: &mut VecDeque<Input>) -> Vec<Login> {
+    fn serve(&mut self, _: Time, _: NodeStatus, _: &mut VecDeque<Input>) -> Vec<LoginResult> {
         std::mem::take(&mut self.logins)
     }
 }

@@ -23,7 +23,8 @@ pub fn readiness(report: &Report) -> [Check; 6] {
             | ReportedRole::Stopping
             | ReportedRole::Quarantined
     );
-    let causes = none_of(report, "running", &[conditions::QUARANTINED, conditions::REFUSED, conditions::BOOTSTRAPPING]);
+    let causes =
+        check_absent(report, "running", &[conditions::QUARANTINED, conditions::REFUSED, conditions::BOOTSTRAPPING]);
     let cause = causes.failure.map(|cause| format!("; {cause}")).unwrap_or_default();
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
     let is_recovering = *leader == Some(*node) && *role == ReportedRole::Recovering;
@@ -43,9 +44,9 @@ pub fn readiness(report: &Report) -> [Check; 6] {
         check("running", is_running && !is_recovering, format!("the node is {role}{cause}")),
         check("leader-known", leader.is_some(), format!("no leader is known; the node is {role}")),
         check("leader-heard", reaches_leader && leader.is_some(), no_link),
-        none_of(report, "caught-up", &[conditions::REPAIRING, conditions::BEHIND]),
-        none_of(report, "writable", &storage_conditions),
-        none_of(report, "committing", &[conditions::COMMITS_STALLED]),
+        check_absent(report, "caught-up", &[conditions::REPAIRING, conditions::BEHIND]),
+        check_absent(report, "writable", &storage_conditions),
+        check_absent(report, "committing", &[conditions::COMMITS_STALLED]),
     ]
 }
 
@@ -66,12 +67,12 @@ pub fn health(report: &Report) -> [Check; 4] {
     [
         Check { name: "NOSPACE", failure: alarm(AlarmKind::NoSpace) },
         Check { name: "CORRUPT", failure: alarm(AlarmKind::Corrupt) },
-        none_of(report, "log-space", &[conditions::LOG_FULL]),
-        none_of(report, "certificate", &[conditions::CERTIFICATE_INVALID]),
+        check_absent(report, "log-space", &[conditions::LOG_FULL]),
+        check_absent(report, "certificate", &[conditions::CERTIFICATE_INVALID]),
     ]
 }
 
 /// A check that passes if the member has none of these conditions.
-fn none_of(report: &Report, name: &'static str, conditions: &[Condition]) -> Check {
+fn check_absent(report: &Report, name: &'static str, conditions: &[Condition]) -> Check {
     Check { name, failure: conditions.iter().find_map(|condition| condition.describe(report)) }
 }

@@ -167,15 +167,15 @@ impl HostInfo {
             recent_elections: recent.count() as u64,
             peer_addresses: self.peers.clone(),
             listeners: self.listeners.clone(),
-            durable: self.is_durable,
+            is_durable: self.is_durable,
             configured_role: self.configured_role,
             sync_p99: sync_times.p99(),
             sync_median: sync_times.recent.median(),
             disk,
             memory,
-            files: Utilization { used: self.open_files_needed, limit: open_files_max() },
+            file_descriptors: Utilization { used: self.open_files_needed, limit: open_files_max() },
             storage,
-            loopback: self.loopback_address.get().map(SocketAddr::to_string),
+            loopback_peer_address: self.loopback_address.get().map(SocketAddr::to_string),
             ..Host::default()
         }
     }
@@ -224,11 +224,11 @@ fn disk_usage(data: &Path) -> Utilization {
 /// Declares the standard metrics of a process, which are read at each scrape.
 pub(crate) fn declare_process_metrics(registry: &Registry) {
     let started = unix_ns() as f64 / 1e9;
-    let gauge = |name, help, read: fn() -> u64| registry.sampled(name, help, move || ConstGauge::new(read()));
+    let gauge = |name, help, read: fn() -> u64| registry.declare_sampled(name, help, move || ConstGauge::new(read()));
     let help = "The Unix time at which the process started";
-    registry.sampled("process_start_time_seconds", help, move || ConstGauge::new(started));
+    registry.declare_sampled("process_start_time_seconds", help, move || ConstGauge::new(started));
     let cpu = || ConstCounter::new(seconds(process_cpu_time()));
-    registry.sampled("process_cpu_seconds_total", "CPU time that the process has used", cpu);
+    registry.declare_sampled("process_cpu_seconds_total", "CPU time that the process has used", cpu);
     gauge("process_resident_memory_bytes", "Resident memory of the process", || process_bytes("VmRSS:"));
     gauge("process_virtual_memory_bytes", "Virtual memory of the process", || process_bytes("VmSize:"));
     gauge("process_open_fds", "Open file descriptors", open_files);
@@ -337,7 +337,7 @@ mod tests {
             host = host_info.report(late + Nanos(5), &SyncTimes::default(), Storage::Writable);
         }
         assert_eq!((host.recent_elections, host.uptime), (2, Host::ELECTIONS_PERIOD));
-        assert!(host.durable);
+        assert!(host.is_durable);
         assert!(0 < host.memory.used && host.memory.used <= host.memory.limit, "{host:?}");
         (0..100).for_each(|_| host_info.elections.record(late));
         assert_eq!(host_info.elections.times.len(), REMEMBERED_ELECTIONS_MAX);

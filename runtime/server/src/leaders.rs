@@ -6,19 +6,19 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug, Default)]
 struct Shared {
-    latest: Mutex<Latest>,
+    latest: Mutex<LeaderState>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Latest {
+struct LeaderState {
     leader: Option<NodeId>,
     changes: u64,
     has_ended: bool,
 }
 
 impl Shared {
-    fn latest(&self) -> MutexGuard<'_, Latest> {
+    fn latest(&self) -> MutexGuard<'_, LeaderState> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -39,7 +39,7 @@ impl Iterator for Leaders {
     type Item = Option<NodeId>;
 
     fn next(&mut self) -> Option<Option<NodeId>> {
-        let is_unchanged = |latest: &mut Latest| self.seen_changes == Some(latest.changes) && !latest.has_ended;
+        let is_unchanged = |latest: &mut LeaderState| self.seen_changes == Some(latest.changes) && !latest.has_ended;
         let latest = self.shared.changed.wait_while(self.shared.latest(), is_unchanged);
         let latest = latest.unwrap_or_else(PoisonError::into_inner);
         (self.seen_changes.replace(latest.changes) != Some(latest.changes)).then_some(latest.leader)

@@ -53,10 +53,10 @@ pub mod testing;
 mod usage;
 
 pub use clients::{ClientLimits, THREADS_MAX};
-pub use cluster_query::Silence;
-pub use directory::{Directory, DirectoryError, Found, GuardedPath, MemberDirectory, Owner};
+pub use cluster_query::NoReplyReason;
+pub use directory::{Directory, DirectoryError, DirectoryState, GuardedPath, MemberDirectory, Owner};
 pub use disk::{Files, Persistence};
-pub use event_loop::End;
+pub use event_loop::ExitReason;
 pub use host_info::memory_limit;
 pub use iosdb_core::member_id;
 pub use iosdb_net::Port;
@@ -70,7 +70,7 @@ pub use seam::{Diagnostics, MemberStatus, NodeStatus};
 pub use server::{
     ClientPorts, ClientThread, Extension, NewGateway, Server, ServerConfig, ServerError, Stopper, clock_warning,
 };
-pub use usage::{Summary, Vocabulary};
+pub use usage::{PayloadDescriber, Summary};
 
 /// The version of this build.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -17,13 +17,13 @@ use std::{
 
 /// While one thread starts the member, a temporary event loop serves clients. The starting thread uses this handle to
 /// add listeners to that loop. Dropping the handle stops the loop, even after a panic.
-pub(crate) struct Opening<'w> {
+pub(crate) struct StartupServer<'w> {
     /// Sending `None` stops the temporary event loop.
     listeners: Sender<Option<(Listener, Scope)>>,
     waker: &'w Waker,
 }
 
-impl Opening<'_> {
+impl StartupServer<'_> {
     /// Serves the connections of `listener` from now on.
     pub(crate) fn serve(&self, listener: Listener, scope: Scope) {
         self.send(Some((listener, scope)));
@@ -38,7 +38,7 @@ impl Opening<'_> {
     }
 }
 
-impl Drop for Opening<'_> {
+impl Drop for StartupServer<'_> {
     fn drop(&mut self) {
         self.send(None);
     }
@@ -50,11 +50,11 @@ pub(crate) fn serve_clients_during<T: Send>(
     clients: &mut Clients,
     poll: &mut Poll,
     waker: &Waker,
-    work: impl FnOnce(&Opening<'_>) -> T + Send,
+    work: impl FnOnce(&StartupServer<'_>) -> T + Send,
 ) -> io::Result<T> {
     let (listeners, new_listeners) = channel();
     thread::scope(|scope| {
-        let work = move || work(&Opening { listeners, waker });
+        let work = move || work(&StartupServer { listeners, waker });
         let thread = thread::Builder::new().name("opening".to_owned()).spawn_scoped(scope, work)?;
         let served = serve(clients, poll, &new_listeners);
         let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));

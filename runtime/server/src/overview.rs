@@ -4,7 +4,7 @@
 //! minutes before somebody opens the console. The reports of one query are from the same point in time, which makes
 //! their log indexes comparable.
 
-use crate::cluster_query::{Part, Parts, Silence};
+use crate::cluster_query::{MemberReplies, MemberReply, NoReplyReason};
 use iosdb_core::{Histogram, Latencies, Nanos, NodeId, Time, message::Report};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -17,7 +17,7 @@ const INTERVAL: Nanos = Nanos::secs(2);
 const TIMELINE_POINTS: usize = 150;
 
 /// Returns diagnostics as `ios doctor --json` prints them. The function runs on an event loop and must not block.
-pub type Doctor = fn(&Overview) -> Vec<serde_json::Value>;
+pub type DoctorFn = fn(&Overview) -> Vec<serde_json::Value>;
 
 /// The result of one cluster-wide query.
 #[derive(Debug)]
@@ -26,10 +26,10 @@ pub struct Overview {
     pub own: Report,
     pub duration: Nanos,
     /// Each member's reply, or the reason why there is none. This member is included.
-    pub members: BTreeMap<NodeId, Result<OverviewReply, Silence>>,
+    pub members: BTreeMap<NodeId, Result<OverviewReply, NoReplyReason>>,
     /// The loads in this query and in earlier ones, oldest first.
-    pub timeline: VecDeque<Arc<Loads>>,
-    pub doctor: Doctor,
+    pub timeline: VecDeque<Arc<TimelinePoint>>,
+    pub doctor: DoctorFn,
     /// The rendered overview. It is cached, so that all callers share one rendering.
     pub rendered: OnceLock<bytes::Bytes>,
 }
@@ -42,7 +42,7 @@ pub struct OverviewReply {
 
 /// One point of the timeline: the load of each member that replied to a query.
 #[derive(Debug)]
-pub struct Loads {
+pub struct TimelinePoint {
     pub unix_ns: u64,
     pub by_member: Vec<(NodeId, Load)>,
 }
@@ -71,18 +71,18 @@ impl Rate {
 }
 
 /// Schedules the overview queries of this member, and builds an [`Overview`] from the replies to each.
-pub(crate) struct Collector {
-    doctor: Doctor,
+pub(crate) struct OverviewCollector {
+    doctor: DoctorFn,
     /// The start of the last query, and the node's latencies at that time.
     started: (Time, Latencies),
-    /// When [`Collector::start`] is due. `None` while a query is running.
+    /// When [`OverviewCollector::start`] is due. `None` while a query is running.
     pub(crate) deadline: Option<Time>,
     load: Load,
     pub(crate) latest: Option<Arc<Overview>>,
 }
 
-impl Collector {
-    pub(crate) fn new(doctor: Doctor) -> Self {
+impl OverviewCollector {
+    pub(crate) fn new(doctor: DoctorFn) -> Self {
         let started = (Time::ZERO, Latencies::default());
         Self { doctor, started, deadline: Some(Time::ZERO), load: Load::default(), latest: None }
     }
@@ -103,7 +103,7 @@ impl Collector {
     }
 
     /// This member's part of the result of a query: its encoded [`OverviewReply`].
-    pub(crate) fn part(&self, mut report: Report) -> Vec<u8> {
+    pub(crate) fn encode_reply(&self, mut report: Report) -> Vec<u8> {
         // `member_startup_options` holds the startup options of this member and its peers. Send only its own: the
         // querying member already knows those of the peers, and they would make up most of the report.
         report.member_startup_options.retain(|node, _| *node == report.status.node);
@@ -111,8 +111,9 @@ impl Collector {
             .expect("serializing into a vector cannot fail")
     }
 
-    pub(crate) fn finish(&mut self, now: Time, own: Report, parts: Parts) {
-        let decode = |part: Part| postcard::from_bytes::<OverviewReply>(&part?).map_err(|_| Silence::OtherVersion);
+    pub(crate) fn finish(&mut self, now: Time, own: Report, parts: MemberReplies) {
+        let decode =
+            |part: MemberReply| postcard::from_bytes::<OverviewReply>(&part?).map_err(|_| NoReplyReason::OtherVersion);
         let mut members: BTreeMap<_, _> = parts.into_iter().map(|(node, part)| (node, decode(part))).collect();
         // A query goes only to the members of the configuration. If this member is a learner, it is not among them, so
         // its own reply is added here.
@@ -122,7 +123,7 @@ impl Collector {
         if timeline.len() == TIMELINE_POINTS {
             timeline.pop_front();
         }
-        timeline.push_back(Arc::new(Loads { unix_ns: own.host.unix_ns, by_member: loads.collect() }));
+        timeline.push_back(Arc::new(TimelinePoint { unix_ns: own.host.unix_ns, by_member: loads.collect() }));
         let duration = now.since(self.started.0);
         let doctor = self.doctor;
         let rendered = OnceLock::new();

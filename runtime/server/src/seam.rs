@@ -42,7 +42,7 @@ pub struct NodeStatus {
 
 /// How much of the status the client side needs. Diagnostics are too expensive to compute for every request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Detail {
+pub(crate) enum StatusDetail {
     Basic,
     Diagnostics,
 }

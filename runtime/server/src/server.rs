@@ -6,7 +6,9 @@ use crate::{
     directory::{Directory, DirectoryError},
     disk::{Disk, Persistence},
     event_logger::NodeEventLogger,
-    event_loop::{End, EventLoop, Resources, first_service::FirstService, gate::GateDriver, member_status},
+    event_loop::{
+        EventLoop, ExitReason, Resources, first_service::FirstServiceNotifier, gate::GateDriver, member_status,
+    },
     events::EventLog,
     gateway::{Gateway, NativeOnly, Scope},
     health::is_serving,
@@ -17,15 +19,15 @@ use crate::{
     metrics::Registry,
     observer::Observer,
     open_files,
-    opening::{self, Opening},
-    overview::{Collector, Doctor},
+    opening::{self, StartupServer},
+    overview::{DoctorFn, OverviewCollector},
     slow::SlowLog,
-    source::Source,
-    usage::Vocabulary,
+    source::EventSource,
+    usage::PayloadDescriber,
 };
 use iosdb_core::{
     Addresses, Configuration, ConfigurationSpec, Node, NodeConfig, NodeId, OpenError, Options, Time, UnixTime,
-    backup::{Origin, clock_number},
+    backup::{Origin, first_number_from_clock},
     lifecycle::Metadata,
     message::{ListenerKind, ListenerReport},
     recover::identity_in,
@@ -57,7 +59,7 @@ pub trait Extension: fmt::Debug + Send + Sync {
     /// if the member serves health checks before it starts.
     fn gateways(&self, config: &ServerConfig, metrics: &Registry) -> NewGateway;
 
-    fn vocabulary(&self) -> Vocabulary;
+    fn payload_describer(&self) -> PayloadDescriber;
 }
 
 /// Builds a gateway, on the thread that will use it.
@@ -188,7 +190,7 @@ pub enum ServerError {
 
 #[derive(Debug)]
 pub struct Server {
-    thread: JoinHandle<End>,
+    thread: JoinHandle<ExitReason>,
     stopper: Stopper,
     leaders: Leaders,
     local_reads: LocalReads,
@@ -225,7 +227,7 @@ impl Server {
     pub fn start_with_doctor<S: Service + Send + 'static>(
         config: ServerConfig,
         service: S,
-        doctor: Doctor,
+        doctor: DoctorFn,
     ) -> Result<Self, ServerError> {
         let (result_sender, result_receiver) = mpsc::channel();
         let (first_service_sender, first_service) = mpsc::channel();
@@ -244,20 +246,20 @@ impl Server {
                 }
                 Err(error) => {
                     let _ = result_sender.send(Err(error));
-                    return End::Stopped;
+                    return ExitReason::Stopped;
                 }
             };
-            event_loop.first_service = Some(FirstService::new(first_service_sender, is_serving));
+            event_loop.first_service = Some(FirstServiceNotifier::new(first_service_sender, is_serving));
             let end = event_loop.run();
 
             event_loop.event_log.record_stop(match &end {
-                End::Stopped => None,
-                End::Fenced(fault) => Some(fault.to_string()),
-                End::Poll(error) => Some(error.to_string()),
+                ExitReason::Stopped => None,
+                ExitReason::Fenced(fault) => Some(fault.to_string()),
+                ExitReason::Poll(error) => Some(error.to_string()),
             });
             tracing::info!(
                 counters = event_loop.event_logger.summary(),
-                dropped = event_loop.peers.dropped(),
+                dropped = event_loop.peers.dropped_messages(),
                 "stopped"
             );
             // Release the data directory's lock only after all writers have stopped.
@@ -301,7 +303,7 @@ impl Server {
     }
 
     /// Waits until the server has stopped. An error means that its thread panicked.
-    pub fn join(self) -> std::thread::Result<End> {
+    pub fn join(self) -> std::thread::Result<ExitReason> {
         self.thread.join()
     }
 }
@@ -310,7 +312,7 @@ impl Server {
 fn open<S: Service + Send>(
     mut config: ServerConfig,
     service: S,
-    doctor: Doctor,
+    doctor: DoctorFn,
     stop: &Arc<AtomicBool>,
 ) -> Result<(EventLoop<S>, Directory, Arc<Waker>, Registry), ServerError> {
     Configuration::new(config.configuration.spec().clone()).map_err(ServerError::Configuration)?;
@@ -321,7 +323,7 @@ fn open<S: Service + Send>(
     let config = &config;
     let mut clock = Clock::default();
     let (mut poll, waker) = new_poll()?;
-    let timer = Timer::new(poll.registry(), Source::Timer.token()).map_err(system_error("create a timer"))?;
+    let timer = Timer::new(poll.registry(), EventSource::Timer.token()).map_err(system_error("create a timer"))?;
     let seed = random().map_err(system_error("generate a random number"))? as u64;
     let metrics = Registry::default();
     host_info::declare_process_metrics(&metrics);
@@ -335,7 +337,7 @@ fn open<S: Service + Send>(
         is_for_tests: Directory::is_for_tests(&config.data),
         peers: config.peers.clone(),
         listeners: describe_listeners(config, &certificates)?,
-        open_files_needed: open_files::needed(config.limits),
+        open_files_needed: open_files::files_needed(config.limits),
         started_at: clock.now(),
         elections: ElectionCounter::new(&metrics),
         loopback_address: Arc::default(),
@@ -356,7 +358,7 @@ fn open<S: Service + Send>(
 
     peers.admit_hosts(&config.admit_hosts);
     peers.detours.clone_from(&config.detours);
-    let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
+    let registered = peers.listener().register(poll.registry(), EventSource::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;
     if let Some(etcd) = listen(etcd, certificates.clients.as_ref())? {
         let registered = clients.listen(etcd, Scope::Full, poll.registry());
@@ -369,11 +371,12 @@ fn open<S: Service + Send>(
     let workers = workers.map_err(system_error("start a worker thread"))?;
     let event_log =
         EventLog::open(clock.now(), &directory, node.membership()).map_err(system_error("start a thread"))?;
-    let vocabulary = config.extension.as_ref().map_or(Vocabulary::OPAQUE, |extension| extension.vocabulary());
+    let payload_describer =
+        config.extension.as_ref().map_or(PayloadDescriber::OPAQUE, |extension| extension.payload_describer());
     let event_logger = NodeEventLogger::new(&metrics);
-    let slow_log = SlowLog::new(config.options.slow_request, vocabulary);
+    let slow_log = SlowLog::new(config.options.slow_request, payload_describer);
     let stop = stop.clone();
-    let overview = Collector::new(doctor);
+    let overview = OverviewCollector::new(doctor);
     let gate = GateDriver::start(directory.directory_handle().clone(), metadata, Directory::is_joining(&config.data))
         .map_err(system_error("start a thread"))?;
     let resources =
@@ -474,7 +477,7 @@ fn required_tls(scheme: Scheme, certificates: Option<&Certificates>) -> Option<&
 
 pub(crate) fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
     let poll = Poll::new().map_err(system_error("create a poll"))?;
-    let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system_error("create a waker"))?;
+    let waker = Waker::new(poll.registry(), EventSource::Waker.token()).map_err(system_error("create a waker"))?;
     Ok((poll, Arc::new(waker)))
 }
 
@@ -503,7 +506,7 @@ fn client_side_builder(
 fn listen_while_opening(
     config: &ServerConfig,
     certificates: &PortCertificates,
-    opening: &Opening<'_>,
+    opening: &StartupServer<'_>,
 ) -> Result<(), ServerError> {
     let ports = &config.clients;
     let certificates = certificates.clients.as_ref();
@@ -593,7 +596,7 @@ pub(crate) fn serve_probes_during<T: Send>(
         );
     clients.lacks_data = lacks_data;
     let certificates = watch_certificates(config)?;
-    let work = |opening: &Opening<'_>| listen_while_opening(config, &certificates, opening).map(|()| work());
+    let work = |opening: &StartupServer<'_>| listen_while_opening(config, &certificates, opening).map(|()| work());
     opening::serve_clients_during(&mut clients, &mut poll, &waker, work).map_err(system_error("serve health checks"))?
 }
 
@@ -662,7 +665,7 @@ fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Confi
 pub fn clock_warning(origin: Origin) -> Option<String> {
     let Origin::Waiting { highest } = origin else { return None };
     let now = unix_ns();
-    clock_number(highest, now).is_none().then(|| {
+    first_number_from_clock(highest, now).is_none().then(|| {
         format!(
             "the clock of this machine shows {:.0}, which is wrong, or behind the revisions of the backup. New \
              revisions still continue above the backup, but may repeat those of another restore. Check the clock \

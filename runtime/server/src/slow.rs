@@ -12,7 +12,7 @@
 //! slow disk makes all requests slow, and these lines usually go to that same disk. Each line reports how many lines
 //! of its kind were suppressed before it.
 
-use crate::usage::{Sample, Vocabulary};
+use crate::usage::{PayloadDescriber, RequestSample};
 use iosdb_core::{Index, Nanos, NodeEvent, Time};
 use iosdb_net::{LogLimiter, clock::thread_cpu_time};
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ pub(crate) fn timed_step<T>(step: impl FnOnce() -> T) -> T {
 pub(crate) struct SlowLog {
     /// Shortest duration that counts as slow; zero turns this logging off.
     threshold: Nanos,
-    pub(crate) vocabulary: Vocabulary,
+    pub(crate) payload_describer: PayloadDescriber,
     step_limiter: LogLimiter,
     /// One limiter for each phase that can be the longest. With a shared limit, the most frequent cause would hide the
     /// others.
@@ -65,7 +65,7 @@ impl Phases {
         phases.into_iter().max_by_key(|(took, _)| *took).expect("the list of phases is not empty").1
     }
 
-    fn log(&self, requests: u32, first: &Sample, index: Index, suppressed: u64) {
+    fn log(&self, requests: u32, first: &RequestSample, index: Index, suppressed: u64) {
         tracing::warn!(
             phase = self.longest_phase(),
             took_us = micros(self.total()),
@@ -89,8 +89,8 @@ fn micros(length: Nanos) -> u64 {
 }
 
 impl SlowLog {
-    pub(crate) fn new(threshold: Nanos, vocabulary: Vocabulary) -> Self {
-        Self { threshold, vocabulary, step_limiter: LogLimiter::default(), request_limiters: BTreeMap::new() }
+    pub(crate) fn new(threshold: Nanos, payload_describer: PayloadDescriber) -> Self {
+        Self { threshold, payload_describer, step_limiter: LogLimiter::default(), request_limiters: BTreeMap::new() }
     }
 
     /// Logs slow requests that the node reported. The node was busy from `started_at` until `now`, and that time counts
@@ -99,7 +99,12 @@ impl SlowLog {
         if let NodeEvent::Slow { index, requests, ref first, queue, sync, consensus } = *event {
             let phases = Phases { queue, sync, consensus, apply: now.since(started_at) };
             if let Some(suppressed) = self.request_limiters.entry(phases.longest_phase()).or_default().record(now) {
-                phases.log(requests, &Sample::of_payload(&first.0, &first.1, &self.vocabulary), index, suppressed);
+                phases.log(
+                    requests,
+                    &RequestSample::of_payload(&first.0, &first.1, &self.payload_describer),
+                    index,
+                    suppressed,
+                );
             }
         }
     }
@@ -107,14 +112,14 @@ impl SlowLog {
     /// Logs a step of the node if it was slow. The node was busy from `started_at` until `now`, and every request that
     /// arrived meanwhile had to wait. Of the requests that got a response in this step, `heaviest` is the most likely
     /// cause of the delay.
-    pub(crate) fn log_step(&mut self, started_at: Time, now: Time, heaviest: Option<&Sample>) {
+    pub(crate) fn log_step(&mut self, started_at: Time, now: Time, heaviest: Option<&RequestSample>) {
         let apply = now.since(started_at);
         if apply >= self.threshold
             && self.threshold > Nanos::ZERO
             && let Some(suppressed) = self.step_limiter.record(now)
         {
             let (caller, operation) = heaviest.map(|sample| (display(&sample.caller), sample.operation)).unzip();
-            let key = heaviest.and_then(Sample::escaped_key);
+            let key = heaviest.and_then(RequestSample::escaped_key);
             let took_us = micros(apply);
             tracing::warn!(phase = "apply", took_us, caller, operation, key, suppressed, "slow requests");
         }
@@ -134,7 +139,7 @@ mod tests {
 
     #[test]
     fn only_slow_steps_are_logged() {
-        let mut log = SlowLog::new(Nanos::millis(100), Vocabulary::OPAQUE);
+        let mut log = SlowLog::new(Nanos::millis(100), PayloadDescriber::OPAQUE);
         let at = |ms| Time::ZERO + Nanos::millis(ms);
         log.log_step(at(3000), at(3099), None);
         assert_eq!(log.step_limiter.record(at(3100)), Some(0), "the step was not slow, so nothing was logged");
@@ -144,7 +149,7 @@ mod tests {
 
     #[test]
     fn one_cause_does_not_hide_another() {
-        let mut log = SlowLog::new(Nanos::millis(100), Vocabulary::OPAQUE);
+        let mut log = SlowLog::new(Nanos::millis(100), PayloadDescriber::OPAQUE);
         let slow = Nanos::secs(1);
         let now = Time::ZERO + Nanos::secs(1);
         log.log_step(Time::ZERO, now, None);

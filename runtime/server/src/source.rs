@@ -6,7 +6,7 @@ use std::{io, time::Duration};
 
 /// What a poll token stands for. Connections are numbered by slab keys, which are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Source {
+pub(crate) enum EventSource {
     /// Another thread woke the poll.
     Waker,
     Timer,
@@ -17,26 +17,26 @@ pub(crate) enum Source {
     Client(ConnectionId),
 }
 
-impl Source {
+impl EventSource {
     pub(crate) fn token(self) -> Token {
         Token(match self {
-            Source::Waker => 0,
-            Source::Timer => 1,
-            Source::PeerListener => 2,
-            Source::ClientListener => 3,
-            Source::Peer(number) => 4 + 2 * number as usize,
-            Source::Client(ConnectionId(number)) => 5 + 2 * number as usize,
+            EventSource::Waker => 0,
+            EventSource::Timer => 1,
+            EventSource::PeerListener => 2,
+            EventSource::ClientListener => 3,
+            EventSource::Peer(number) => 4 + 2 * number as usize,
+            EventSource::Client(ConnectionId(number)) => 5 + 2 * number as usize,
         })
     }
 
     pub(crate) fn from_token(token: Token) -> Self {
         match token.0 as u64 {
-            0 => Source::Waker,
-            1 => Source::Timer,
-            2 => Source::PeerListener,
-            3 => Source::ClientListener,
-            even if even % 2 == 0 => Source::Peer((even - 4) / 2),
-            odd => Source::Client(ConnectionId((odd - 5) / 2)),
+            0 => EventSource::Waker,
+            1 => EventSource::Timer,
+            2 => EventSource::PeerListener,
+            3 => EventSource::ClientListener,
+            even if even % 2 == 0 => EventSource::Peer((even - 4) / 2),
+            odd => EventSource::Client(ConnectionId((odd - 5) / 2)),
         }
     }
 }
@@ -58,10 +58,11 @@ mod tests {
 
     #[test]
     fn tokens_and_sources_are_inverse() {
-        let connections = [0, 1, 2, 1 << 40].map(|number| [Source::Peer(number), Source::Client(ConnectionId(number))]);
-        let others = [Source::Waker, Source::Timer, Source::PeerListener, Source::ClientListener];
+        let connections =
+            [0, 1, 2, 1 << 40].map(|number| [EventSource::Peer(number), EventSource::Client(ConnectionId(number))]);
+        let others = [EventSource::Waker, EventSource::Timer, EventSource::PeerListener, EventSource::ClientListener];
         for source in others.into_iter().chain(connections.concat()) {
-            assert_eq!(Source::from_token(source.token()), source);
+            assert_eq!(EventSource::from_token(source.token()), source);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 pub use crate::clients::fixture::{Fixture, POLLS_MAX, frame, is_closed, responses};
 
-use crate::{event_logger::NodeEventLogger, gateway::Scope, opening::serve_clients_during, source::Source};
+use crate::{event_logger::NodeEventLogger, gateway::Scope, opening::serve_clients_during, source::EventSource};
 use iosdb_core::NodeEvent;
 use iosdb_net::Listener;
 use mio::Waker;
@@ -13,7 +13,7 @@ impl Fixture {
     /// thread, with the address to connect to.
     pub fn serve_while_opening<T: Send>(&mut self, client: impl FnOnce(SocketAddr) -> T + Send) -> T {
         self.reset_to_opening();
-        let waker = Waker::new(self.poll.registry(), Source::Waker.token()).unwrap();
+        let waker = Waker::new(self.poll.registry(), EventSource::Waker.token()).unwrap();
         let served = serve_clients_during(&mut self.clients, &mut self.poll, &waker, |opening| {
             let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
             let address = listener.address().unwrap();

@@ -4,7 +4,7 @@
 //! safe only while the members' clocks run at the same rate as that clock, so timing checks skip the locks and leases
 //! that were in use during a clock fault. The rules for fencing tokens need no clock and always hold.
 
-use iosdb_checker::history::{LeftOut, store::change_count};
+use iosdb_checker::history::{LeftOutChanges, store::change_count};
 use iosdb_client::Change;
 use iosdb_core::{Nanos, Revision, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -190,8 +190,8 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
 
 /// Collects the changes to the keys of locks, leases, bursts and Kubernetes. The history that is recorded for the
 /// linearizability check omits these changes.
-pub fn changes_outside_history(start: Revision, changes: &[Change]) -> LeftOut {
-    let mut left_out = LeftOut::first(change_count(start));
+pub fn changes_outside_history(start: Revision, changes: &[Change]) -> LeftOutChanges {
+    let mut left_out = LeftOutChanges::first(change_count(start));
     let mut existing_keys = BTreeSet::new();
     let is_left_out = |change: &&Change| {
         [FENCED_KEY, BURST_KEY].contains(&&change.key[..])

@@ -4,7 +4,7 @@ use crate::{load::OutcomeCounts, lock_rules::LockAndLeaseCounts, outcome::FaultO
 use iosdb::{
     exit::CommandError,
     options::{Format, Global},
-    output::{columns, data, line},
+    output::{format_table, print_bytes, print_line},
 };
 use iosdb_checker::{Verdict, check, history::History};
 use iosdb_core::{Nanos, Time};
@@ -61,7 +61,7 @@ pub struct Report {
     pub soak: Option<Summary>,
     pub verdict: RunVerdict,
     /// The directory with data, logs and history; `None` if it was removed.
-    pub saved_in: Option<PathBuf>,
+    pub saved_directory: Option<PathBuf>,
 }
 
 /// For one kind of fault: how often it was tried, how often it took effect, and the text of its last outcome.
@@ -97,8 +97,8 @@ impl Report {
 
     pub fn print(&self, global: &Global) -> Result<(), CommandError> {
         match global.output.unwrap_or(Format::Table) {
-            Format::Json => line(self.to_json()),
-            Format::Table | Format::Wide | Format::Simple => data(self.to_text().as_bytes()),
+            Format::Json => print_line(self.to_json()),
+            Format::Table | Format::Wide | Format::Simple => print_bytes(self.to_text().as_bytes()),
         }
     }
 
@@ -119,7 +119,7 @@ impl Report {
     }
 
     /// The likely cause of the longest gap between responses: the last fault that began before that gap ended.
-    fn gap_cause(&self) -> Option<Fault> {
+    fn longest_gap_cause(&self) -> Option<Fault> {
         let gap_end = self.longest_gap.1;
         self.injections.iter().rfind(|injection| injection.began_at <= gap_end).map(|injection| injection.fault)
     }
@@ -131,9 +131,9 @@ impl Report {
         };
         let rows: Vec<Vec<String>> = self.faults.iter().map(row).collect();
         let OutcomeCounts { done, done_through_etcd, not_done, unknown } = self.counts;
-        let gap_cause = self.gap_cause().map_or(String::new(), |fault| format!(", at {fault}"));
+        let gap_cause = self.longest_gap_cause().map_or(String::new(), |fault| format!(", at {fault}"));
         let LockAndLeaseCounts { lock_holds, rejected_writes, leases } = self.locks_and_leases;
-        let mut text = columns(&["FAULT", "TRIED", "TOOK EFFECT", "LAST"], &rows);
+        let mut text = format_table(&["FAULT", "TRIED", "TOOK EFFECT", "LAST"], &rows);
         text += &format!(
             "\n{} members, {} faults in {}, seed {}\noperations: {done} done, {not_done} not done, {unknown} unknown\n\
              operations done through etcd's protocol: {done_through_etcd}\n\
@@ -160,7 +160,7 @@ impl Report {
             RunVerdict::Incomplete(reason) => format!("verdict: faults without effect: {reason}\n"),
             RunVerdict::Violation(reason) => format!("verdict: VIOLATION: {reason}\n"),
         };
-        if let Some(saved_in) = &self.saved_in {
+        if let Some(saved_in) = &self.saved_directory {
             text += &format!("directories, logs and history.jsonl are in {}\n", saved_in.display());
         }
         text
@@ -188,7 +188,7 @@ impl Report {
             "not_done": self.counts.not_done,
             "unknown": self.counts.unknown,
             "longest_gap_ns": self.longest_gap.0.0,
-            "longest_gap_at": self.gap_cause().map(Fault::name),
+            "longest_gap_at": self.longest_gap_cause().map(Fault::name),
             "longest_recovery_ns": self.longest_recovery.0,
             "kept": self.write_once_keys,
             "watched": self.watched_changes,
@@ -199,7 +199,7 @@ impl Report {
             "soak": self.soak.as_ref().map(Summary::to_json),
             "verdict": verdict,
             "why": reason,
-            "kept_in": self.saved_in,
+            "kept_in": self.saved_directory,
         })
     }
 }

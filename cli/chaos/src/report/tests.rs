@@ -4,7 +4,7 @@ use super::*;
 use expect_test::expect;
 use iosdb_checker::history::{CommandReply, Outcome, StoreCommand};
 
-fn report() -> Report {
+fn example_report() -> Report {
     let injection = |fault, began_at, outcome| FaultRecord {
         fault,
         began_at: Time(began_at),
@@ -30,7 +30,7 @@ fn report() -> Report {
         linearizability: "905 operations are linearizable, by revision".to_owned(),
         soak: None,
         verdict: RunVerdict::Ok,
-        saved_in: None,
+        saved_directory: None,
     }
 }
 
@@ -53,10 +53,10 @@ fn a_report_counts_effective_faults_and_lists_the_others() {
         history: 905 operations are linearizable, by revision
         verdict: ok
     "#]]
-    .assert_eq(&report().to_text());
+    .assert_eq(&example_report().to_text());
     let ineffective_faults = ["slow (nothing was sent)", "clock-jump (there is no library)", "flip (not reached)"];
-    assert_eq!(report().ineffective_faults(), ineffective_faults);
-    let value = report().to_json();
+    assert_eq!(example_report().ineffective_faults(), ineffective_faults);
+    let value = example_report().to_json();
     assert_eq!((&value["verdict"], &value["faults"][0]["took_effect"]), (&"ok".into(), &1.into()));
 }
 

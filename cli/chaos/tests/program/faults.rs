@@ -1,6 +1,6 @@
 //! Tests of `ios-chaos`: short runs with faults, and the error messages for invalid arguments.
 
-use crate::{assert_success, ios_chaos, report};
+use crate::{assert_success, ios_chaos, parse_report};
 use iosdb_checker::{
     check,
     history::{History, Outcome},
@@ -8,7 +8,7 @@ use iosdb_checker::{
 use serde_json::Value;
 use std::{fs, path::Path, process::Output};
 
-fn chaos(arguments: &[&str], directory: &Path) -> Output {
+fn run_chaos(arguments: &[&str], directory: &Path) -> Output {
     ios_chaos("--dir", Path::new(".")).arg(directory).args(arguments).output().unwrap()
 }
 
@@ -16,7 +16,7 @@ fn chaos(arguments: &[&str], directory: &Path) -> Output {
 fn a_short_run_injects_four_faults_and_checks_the_history() {
     let root = tempfile::tempdir().unwrap();
     let faults = "kill,partition,flip,lost-disk";
-    let output = chaos(&["--cycles", "1", "--seed", "5", "--faults", faults, "-o", "json"], root.path());
+    let output = run_chaos(&["--cycles", "1", "--seed", "5", "--faults", faults, "-o", "json"], root.path());
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(0), "{stderr}\n{}", String::from_utf8_lossy(&output.stdout));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -56,13 +56,13 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
 fn a_non_empty_directory_and_a_misspelt_fault_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     fs::write(root.path().join("mine"), "precious").unwrap();
-    let output = chaos(&["--cycles", "1"], root.path());
+    let output = run_chaos(&["--cycles", "1"], root.path());
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(2) && stderr.contains("is not empty; name a new directory"), "{stderr}");
-    let output = chaos(&["--faults", "kil"], &root.path().join("new"));
+    let output = run_chaos(&["--faults", "kil"], &root.path().join("new"));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(2) && stderr.contains("Did you mean kill?"), "{stderr}");
-    let output = chaos(&["--faults", "kill,clone"], &root.path().join("new"));
+    let output = run_chaos(&["--faults", "kill,clone"], &root.path().join("new"));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(2) && stderr.contains("clone needs --deployed"), "{stderr}");
     assert_eq!(fs::read_to_string(root.path().join("mine")).unwrap(), "precious");
@@ -75,5 +75,5 @@ fn bursts_are_answered_over_narrow_links_and_slow_disks() {
     let arguments = "--cycles 2 --seed 2 --faults burst,narrow-link,slow-disk --require-all --json --dir .";
     let output = ios_chaos(arguments, root.path()).output().unwrap();
     assert_success(&output);
-    assert_eq!(report(&output)["rounds"], 6);
+    assert_eq!(parse_report(&output)["rounds"], 6);
 }

@@ -19,7 +19,7 @@ fn ios_chaos(arguments: &str, directory: &Path) -> Command {
     command
 }
 
-fn report(output: &Output) -> Value {
+fn parse_report(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr)))
 }
 

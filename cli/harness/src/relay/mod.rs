@@ -213,7 +213,7 @@ struct PairProxy {
 
 #[derive(Debug)]
 struct RelayedConnection {
-    ends: [TcpStream; 2],
+    sockets: [TcpStream; 2],
     is_closed: AtomicBool,
 }
 
@@ -360,7 +360,7 @@ impl PairProxy {
             end.set_nodelay(true)?;
             set_socket_recv_buffer_size(end, RECEIVE_BUFFER_SIZE)?;
         }
-        let connection = Arc::new(RelayedConnection { ends, is_closed: AtomicBool::new(false) });
+        let connection = Arc::new(RelayedConnection { sockets: ends, is_closed: AtomicBool::new(false) });
         for direction in 0..2 {
             let (queue, chunks) = sync_channel(QUEUE_MAX);
             let link = self.links[direction].clone();
@@ -381,14 +381,14 @@ impl RelayedConnection {
     fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         // An error means that the end is already closed.
-        self.ends.iter().for_each(|end| drop(end.shutdown(Shutdown::Both)));
+        self.sockets.iter().for_each(|end| drop(end.shutdown(Shutdown::Both)));
     }
 
     fn read(&self, direction: usize, link: &Link, queue: &SyncSender<(Time, Vec<u8>)>) {
         let mut clock = Clock::default();
         let mut scratch = vec![0; CHUNK_SIZE];
         let mut previous_due = Time::ZERO;
-        while let Ok(read @ 1..) = (&self.ends[direction]).read(&mut scratch) {
+        while let Ok(read @ 1..) = (&self.sockets[direction]).read(&mut scratch) {
             link.throttle(&mut clock, read as u64);
             previous_due = link.due_time(clock.now(), previous_due);
             if queue.send((previous_due, scratch[..read].to_vec())).is_err() {
@@ -403,7 +403,8 @@ impl RelayedConnection {
         while let Ok((due_time, bytes)) = chunks.recv() {
             match link.next_action(&mut clock, due_time, bytes.len() as u64, &self.is_closed) {
                 ChunkAction::Drop => has_dropped_bytes = true,
-                ChunkAction::Pass if !has_dropped_bytes && (&self.ends[1 - direction]).write_all(&bytes).is_ok() => {}
+                ChunkAction::Pass if !has_dropped_bytes && (&self.sockets[1 - direction]).write_all(&bytes).is_ok() => {
+                }
                 ChunkAction::Pass | ChunkAction::Close => break,
             }
         }

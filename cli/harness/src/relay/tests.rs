@@ -87,8 +87,8 @@ fn a_delay_affects_one_direction_and_keeps_order() {
 fn a_bandwidth_limit_slows_a_link() {
     let pair = RelayedPair::new();
     pair.relay.set(0, 1, LinkConditions { bytes_per_second: Some(100_000), ..LinkConditions::default() });
-    let took = pair.transfer(0, &[3; 30_000]);
-    assert!(took >= Duration::from_millis(250), "{took:?}");
+    let elapsed = pair.transfer(0, &[3; 30_000]);
+    assert!(elapsed >= Duration::from_millis(250), "{elapsed:?}");
 }
 
 #[test]

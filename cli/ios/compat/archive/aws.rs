@@ -7,7 +7,7 @@ use crate::fixture::{
     archive::Archive,
     backups::{incompressible_bytes, unformatted_cluster},
     certificates::write_certificates,
-    code_and_text,
+    exit_code_and_output,
 };
 use rustls::{
     ServerConfig, ServerConnection, StreamOwned,
@@ -22,9 +22,9 @@ use std::{
     thread,
 };
 
-const NEVER: &str = "2099-01-01T00:00:00Z";
+const FAR_FUTURE: &str = "2099-01-01T00:00:00Z";
 /// The exit code and the error message if the listing succeeds and finds the bucket empty.
-const EMPTY: (i32, &str) = (2, "holds no archive");
+const EMPTY_BUCKET_RESULT: (i32, &str) = (2, "holds no archive");
 
 struct Request {
     method: String,
@@ -36,19 +36,19 @@ struct Request {
 }
 
 #[derive(Default)]
-struct State {
+struct FakeAwsState {
     /// The URL of each request to S3.
     requests: Vec<String>,
     objects: BTreeMap<String, Vec<u8>>,
     /// How many keys the container's credential agent has issued.
-    issued: usize,
+    issued_keys: usize,
     expiry: &'static str,
     /// The agent fails after it has issued this many keys.
-    issued_max: usize,
+    issued_keys_max: usize,
     expired_key: &'static str,
 }
 
-fn reject(status: u16, code: &str) -> (u16, Vec<u8>) {
+fn error_response(status: u16, code: &str) -> (u16, Vec<u8>) {
     (status, format!("<Error><Code>{code}</Code><Region>eu-west-1</Region></Error>").into())
 }
 
@@ -59,15 +59,16 @@ fn json_key(id: &str, expiry: &str) -> String {
 
 fn role_key(action: &str) -> String {
     let key = format!("<AccessKeyId>KeyFrom{action}</AccessKeyId><SecretAccessKey>s</SecretAccessKey>");
-    let key = format!("<Credentials>{key}<SessionToken>t</SessionToken><Expiration>{NEVER}</Expiration></Credentials>");
+    let key =
+        format!("<Credentials>{key}<SessionToken>t</SessionToken><Expiration>{FAR_FUTURE}</Expiration></Credentials>");
     format!("<{action}Response><{action}Result>{key}</{action}Result></{action}Response>")
 }
 
-fn document(name: &str, content: &str) -> (u16, Vec<u8>) {
+fn xml_response(name: &str, content: &str) -> (u16, Vec<u8>) {
     (200, format!(r#"<{name} xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{content}</{name}>"#).into())
 }
 
-impl State {
+impl FakeAwsState {
     fn respond(&mut self, request: Request) -> (u16, Vec<u8>) {
         let Request { url, headers, body, .. } = &request;
         let has_token = headers.contains("x-aws-ec2-metadata-token: session");
@@ -78,10 +79,13 @@ impl State {
         } else if url.ends_with("/security-credentials/") && has_token {
             "role".to_owned()
         } else if url.ends_with("/security-credentials/role") && has_token {
-            json_key("instance", NEVER)
-        } else if url.ends_with("/agent") && headers.contains("authorization: pod") && self.issued < self.issued_max {
-            self.issued += 1;
-            json_key(&format!("container{}", self.issued), self.expiry)
+            json_key("instance", FAR_FUTURE)
+        } else if url.ends_with("/agent")
+            && headers.contains("authorization: pod")
+            && self.issued_keys < self.issued_keys_max
+        {
+            self.issued_keys += 1;
+            json_key(&format!("container{}", self.issued_keys), self.expiry)
         } else if url.starts_with("https://sts.") && String::from_utf8_lossy(body).contains("WebIdentityToken=pod") {
             role_key("AssumeRoleWithWebIdentity")
         } else if url.starts_with("https://sts.") && headers.contains("credential=named/") {
@@ -91,7 +95,7 @@ impl State {
                 r#""accessKeyId": "sso", "secretAccessKey": "s", "sessionToken": "t", "expiration": 4000000000000"#;
             format!(r#"{{"roleCredentials": {{{key}}}}}"#)
         } else {
-            return reject(403, "AccessDenied");
+            return error_response(403, "AccessDenied");
         };
         (200, text.into())
     }
@@ -101,26 +105,26 @@ impl State {
         self.requests.push(url.clone());
         let (path, query) = url.split_once('?').unwrap();
         if !query.contains("%2Feu-west-1%2F") {
-            return reject(400, "AuthorizationQueryParametersError");
+            return error_response(400, "AuthorizationQueryParametersError");
         } else if query.contains(&format!("Credential={}%2F", self.expired_key)) {
-            return reject(400, "ExpiredToken");
+            return error_response(400, "ExpiredToken");
         }
         match &*method {
-            "PUT" if !headers.contains("content-md5: ") => reject(400, "InvalidRequest"),
+            "PUT" if !headers.contains("content-md5: ") => error_response(400, "InvalidRequest"),
             "PUT" => {
                 self.objects.entry(path.to_owned()).or_default().extend(body);
                 (200, Vec::new())
             }
-            "POST" if query.contains("uploadId=") => document("CompleteMultipartUploadResult", "<ETag>e</ETag>"),
-            "POST" => document("InitiateMultipartUploadResult", "<UploadId>1</UploadId>"),
-            _ if query.contains("list-type=") => document("ListBucketResult", ""),
-            _ => self.objects.get(path).map_or(reject(404, "NoSuchKey"), |content| (200, content.clone())),
+            "POST" if query.contains("uploadId=") => xml_response("CompleteMultipartUploadResult", "<ETag>e</ETag>"),
+            "POST" => xml_response("InitiateMultipartUploadResult", "<UploadId>1</UploadId>"),
+            _ if query.contains("list-type=") => xml_response("ListBucketResult", ""),
+            _ => self.objects.get(path).map_or(error_response(404, "NoSuchKey"), |content| (200, content.clone())),
         }
     }
 }
 
 /// Responds to one request. Returns false if that was a `CONNECT` request, so that the connection is now a tunnel.
-fn serve(stream: &mut (impl Read + Write), scheme: &str, state: &Mutex<State>) -> io::Result<bool> {
+fn serve(stream: &mut (impl Read + Write), scheme: &str, state: &Mutex<FakeAwsState>) -> io::Result<bool> {
     let mut reader = BufReader::new(&mut *stream);
     let mut head = String::new();
     while reader.read_line(&mut head)? > 2 {}
@@ -171,7 +175,7 @@ s3 =
 
 struct Aws {
     url: String,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<FakeAwsState>>,
     /// Its root directory is the home directory and the working directory of all commands.
     machine: Cluster,
 }
@@ -183,7 +187,7 @@ impl Aws {
                      sts.amazonaws.com portal.sso.eu-west-1.amazonaws.com s3.example bucket.s3.example";
         write_certificates(home, names.split(' ').map(str::to_owned).collect());
         fs::create_dir_all(home.join(".aws/sso/cache")).unwrap();
-        let login = format!(r#"{{"accessToken": "login", "expiresAt": "{NEVER}"}}"#);
+        let login = format!(r#"{{"accessToken": "login", "expiresAt": "{FAR_FUTURE}"}}"#);
         let keys = |profile| format!("[{profile}]\naws_access_key_id = {profile}\naws_secret_access_key = s\n");
         for (name, text) in [
             (".aws/config", CONFIG),
@@ -191,7 +195,7 @@ impl Aws {
             // The name is the SHA-1 of the start URL.
             (".aws/sso/cache/2b020927d3c6eb407223a1baa3d6ce3597a3f88d.json", &login),
             ("mounted", &keys("default")),
-            ("key.json", &json_key("process", NEVER)),
+            ("key.json", &json_key("process", FAR_FUTURE)),
             ("token", "pod"),
         ] {
             fs::write(home.join(name), text).unwrap();
@@ -203,7 +207,11 @@ impl Aws {
         let tls =
             Arc::new(tls.with_single_cert(chain, PrivateKeyDer::from_pem_file(home.join("key")).unwrap()).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let state = Arc::new(Mutex::new(State { expiry: NEVER, issued_max: usize::MAX, ..State::default() }));
+        let state = Arc::new(Mutex::new(FakeAwsState {
+            expiry: FAR_FUTURE,
+            issued_keys_max: usize::MAX,
+            ..FakeAwsState::default()
+        }));
         let aws = Self { url: format!("http://{}", listener.local_addr().unwrap()), state: state.clone(), machine };
         thread::spawn(move || {
             for mut socket in listener.incoming().flatten() {
@@ -231,8 +239,9 @@ impl Aws {
         let mut command =
             Archive { target: "s3://bucket/ios".into(), variables: Vec::new() }.command(&self.machine, line);
         inherited.for_each(|name| _ = command.env_remove(name));
-        let (code, text) =
-            code_and_text(command.envs(assignments.split(' ').filter_map(|assignment| assignment.split_once('='))));
+        let (code, text) = exit_code_and_output(
+            command.envs(assignments.split(' ').filter_map(|assignment| assignment.split_once('='))),
+        );
         assert!(code == expected_code && text.contains(expected_text), "{variables}: exit {code}: {text}");
         std::mem::take(&mut self.state.lock().unwrap().requests)
     }
@@ -243,9 +252,11 @@ impl Aws {
     }
 }
 
-const VARIABLES: &str = "AWS_ACCESS_KEY_ID=variables AWS_SECRET_ACCESS_KEY=s";
-const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn:aws:iam::123456789012:role/pod";
-const CONTAINER: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI=URL/agent AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=token";
+const CREDENTIAL_VARIABLES: &str = "AWS_ACCESS_KEY_ID=variables AWS_SECRET_ACCESS_KEY=s";
+const WEB_IDENTITY_VARIABLES: &str =
+    "AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn:aws:iam::123456789012:role/pod";
+const CONTAINER_VARIABLES: &str =
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI=URL/agent AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=token";
 
 fn key_of(url: &str) -> &str {
     url.split_once("X-Amz-Credential=").unwrap().1.split('%').next().unwrap()
@@ -257,18 +268,18 @@ fn each_source_of_credentials_takes_precedence_over_the_later_ones() {
     let mut variables = String::new();
     for (added, key, has_token) in [
         ("AWS_ACCESS_KEY_ID=", "instance", true),
-        (CONTAINER, "container1", true),
+        (CONTAINER_VARIABLES, "container1", true),
         ("AWS_SHARED_CREDENTIALS_FILE=mounted", "default", false),
         ("AWS_SHARED_CREDENTIALS_FILE= AWS_PROFILE=named", "named", false),
         ("AWS_PROFILE=process", "process", true),
         ("AWS_PROFILE=sso", "sso", true),
-        (WEB_IDENTITY, "KeyFromAssumeRoleWithWebIdentity", true),
+        (WEB_IDENTITY_VARIABLES, "KeyFromAssumeRoleWithWebIdentity", true),
         ("AWS_PROFILE=role", "KeyFromAssumeRole", true),
-        (VARIABLES, "variables", false),
+        (CREDENTIAL_VARIABLES, "variables", false),
         ("AWS_SESSION_TOKEN=t", "variables", true),
     ] {
         variables = format!("{variables} {added}");
-        let url = aws.list(&variables, EMPTY).pop().unwrap();
+        let url = aws.list(&variables, EMPTY_BUCKET_RESULT).pop().unwrap();
         assert_eq!((key_of(&url), url.contains("X-Amz-Security-Token=t&")), (key, has_token), "{added}");
     }
 }
@@ -282,8 +293,8 @@ fn a_source_that_fails_is_named_and_the_role_of_the_instance_is_not_used() {
         ("AWS_PROFILE=name", 2, "the profile name, which is not in"),
         ("AWS_SHARED_CREDENTIALS_FILE=.aws", 2, "cannot read .aws"),
         ("AWS_CONFIG_FILE=token", 2, "token"),
-        (&format!("{WEB_IDENTITY} AWS_WEB_IDENTITY_TOKEN_FILE=lost"), 1, "file: lost"),
-        (&format!("{WEB_IDENTITY} AWS_WEB_IDENTITY_TOKEN_FILE=mounted"), 1, "AccessDenied"),
+        (&format!("{WEB_IDENTITY_VARIABLES} AWS_WEB_IDENTITY_TOKEN_FILE=lost"), 1, "file: lost"),
+        (&format!("{WEB_IDENTITY_VARIABLES} AWS_WEB_IDENTITY_TOKEN_FILE=mounted"), 1, "AccessDenied"),
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI=URL/agent", 1, "the role of this container"),
         ("AWS_EC2_METADATA_DISABLED=true", 2, "no credentials. Set AWS_ACCESS_KEY_ID"),
         ("AWS_EC2_METADATA_SERVICE_ENDPOINT=http://127.0.0.1:1", 2, "no credentials. Set AWS_ACCESS_KEY_ID"),
@@ -312,7 +323,7 @@ fn variables_and_profiles_say_where_the_bucket_is() {
         ("AWS_PROFILE=hosted AWS_REGION=eu-west-1 AWS_CA_BUNDLE=", vec!["https://bucket.s3.example/".into()]),
         ("AWS_PROFILE=listed AWS_DEFAULT_REGION=eu-west-1", vec!["https://s3.example/listed/bucket/".into()]),
     ] {
-        let urls = aws.list(&format!("{VARIABLES} {variables}"), EMPTY);
+        let urls = aws.list(&format!("{CREDENTIAL_VARIABLES} {variables}"), EMPTY_BUCKET_RESULT);
         assert_eq!(urls.iter().map(|url| url.split('?').next().unwrap()).collect::<Vec<_>>(), expected, "{variables}");
     }
 }
@@ -321,19 +332,22 @@ fn variables_and_profiles_say_where_the_bucket_is() {
 fn a_key_is_renewed_when_it_expires_or_is_rejected() {
     let aws = Aws::start(Cluster::start(1, ""));
     aws.machine.ios(&["put", "a", "1"]);
-    let keys = |state: State| {
+    let keys = |state: FakeAwsState| {
         *aws.state.lock().unwrap() = state;
-        let urls = aws.run("backup TARGET", CONTAINER, (0, "revision 2"));
+        let urls = aws.run("backup TARGET", CONTAINER_VARIABLES, (0, "revision 2"));
         urls.iter().map(|url| key_of(url).to_owned()).collect::<Vec<_>>()
     };
-    let lasting = || State { expiry: NEVER, issued_max: usize::MAX, ..State::default() };
+    let lasting = || FakeAwsState { expiry: FAR_FUTURE, issued_keys_max: usize::MAX, ..FakeAwsState::default() };
     assert_eq!(keys(lasting()), ["container1"; 2], "the backup is written and read back");
-    assert_eq!(keys(State { expired_key: "container1", ..lasting() }), ["container1", "container2", "container2"]);
+    assert_eq!(
+        keys(FakeAwsState { expired_key: "container1", ..lasting() }),
+        ["container1", "container2", "container2"]
+    );
     // By the clock of this machine these keys have expired, but the server still accepts them.
     let expiry = "2001-01-01T00:00:00Z";
-    let renewed = keys(State { expiry, ..lasting() });
+    let renewed = keys(FakeAwsState { expiry, ..lasting() });
     assert_ne!(renewed[0], renewed[1]);
-    assert_eq!(keys(State { expiry, issued_max: 1, ..lasting() }), ["container1"; 2], "the agent fails");
+    assert_eq!(keys(FakeAwsState { expiry, issued_keys_max: 1, ..lasting() }), ["container1"; 2], "the agent fails");
 }
 
 #[test]
@@ -341,6 +355,6 @@ fn a_bucket_with_object_lock_takes_a_backup_in_parts() {
     let aws = Aws::start(Cluster::start(1, ""));
     let store = super::client(&aws.machine);
     (0..6).for_each(|key| _ = store.put(key.to_string(), incompressible_bytes(key, 1 << 20)).unwrap());
-    let urls = aws.run("backup TARGET", VARIABLES, (0, "revision 7"));
+    let urls = aws.run("backup TARGET", CREDENTIAL_VARIABLES, (0, "revision 7"));
     assert_eq!(urls.iter().filter(|url| url.contains("partNumber=")).count(), 2);
 }

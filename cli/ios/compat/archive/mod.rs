@@ -15,7 +15,7 @@ use crate::{
     },
     network::Network,
     pages::terminal::Terminal,
-    tools::{require, tool},
+    tools::{require_success, tool},
 };
 use iosdb_client::{Entry, Store};
 use iosdb_core::{Nanos, UnixTime};
@@ -65,7 +65,7 @@ impl S3 {
         );
         let server =
             Process::start(tool("weed").args(line.split(' ')).args(ports).current_dir(&root).stderr(Stdio::null()));
-        let keygen = |arguments: [&str; 2]| require(tool("age-keygen").args(arguments).current_dir(&root));
+        let keygen = |arguments: [&str; 2]| require_success(tool("age-keygen").args(arguments).current_dir(&root));
         let [.., recipient] = [["-o", "other.key"], ["-o", "age.key"], ["-y", "age.key"]].map(keygen);
         let s3 = Self { _server: server, root, host, master_port, recipient };
         for (path, options) in [("", "-X PUT"), ("/ready", "-T ca")] {
@@ -90,13 +90,13 @@ impl S3 {
     }
 
     /// Adds or revokes the key with this id, and waits until that has taken effect. Its secret is `ID-secret`.
-    fn set_key(&self, id: &str, is_valid: bool) {
+    fn set_access_key(&self, id: &str, is_valid: bool) {
         let key = format!("-access_key={id} -secret_key={id}-secret -actions=Read,Write,List");
         let change = if is_valid { &key } else { "-delete" };
         fs::write(self.file("orders"), format!("s3.configure -user={id} {change} -apply\n")).unwrap();
         let master = format!("-master={}:{}", self.host, self.master_port);
         let script = self.file("orders");
-        require(tool("weed").args(["shell", &master]).stdin(fs::File::open(script).unwrap()));
+        require_success(tool("weed").args(["shell", &master]).stdin(fs::File::open(script).unwrap()));
         let probe = || self.curl("/ready", &format!("-u {id}:{id}-secret")).output().unwrap();
         eventually("S3 knows of the change", || probe().status.success() == is_valid);
     }
@@ -133,7 +133,7 @@ fn start_encrypted() -> (Cluster, Archive, String) {
     let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "conf/a", "first"]);
     let [target, key] = ["archive", "key"].map(|name| cluster.root.path().join(name).display().to_string());
-    let [_, recipient] = ["-o", "-y"].map(|option| require(tool("age-keygen").args([option, &key])));
+    let [_, recipient] = ["-o", "-y"].map(|option| require_success(tool("age-keygen").args([option, &key])));
     (cluster, Archive { target, variables: vec![("IOS_IDENTITY", key)] }, format!("--recipient {recipient}"))
 }
 
@@ -165,7 +165,7 @@ fn frozen_encrypted_backups_are_decrypted() {
         "$0" backup inspect "$file" --identity "${file%/*}/age-identity"
     done"#;
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen");
-    assert!(require(tool("sh").args(["-ec", script, IOS]).current_dir(dir)).contains("whole and undamaged"));
+    assert!(require_success(tool("sh").args(["-ec", script, IOS]).current_dir(dir)).contains("whole and undamaged"));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_large_backup_goes_to_s3_over_tls_and_the_age_tool_can_decrypt_it() {
     let dir = "/a%2Bb%26%C3%BC";
     let store = client(&cluster);
     // Fill the first page of the listing with a thousand other objects, so that the backups are on the second page.
-    require(&mut s3.curl(&format!("{dir}/[1-1000]"), "-X PUT"));
+    require_success(&mut s3.curl(&format!("{dir}/[1-1000]"), "-X PUT"));
     archive.expect(&cluster, "put small 1", 0, "");
     let id = cluster.status(0).unwrap().cluster.unwrap();
     archive.expect(&cluster, &format!("backup TARGET/ios-20010101T000000Z-{id}.backup"), 0, "revision 2");
@@ -187,12 +187,12 @@ fn a_large_backup_goes_to_s3_over_tls_and_the_age_tool_can_decrypt_it() {
     (0..6).for_each(|key| _ = store.put(key.to_string(), incompressible_bytes(key, 1 << 20)).unwrap());
     let printed = archive.expect(&cluster, &format!("backup TARGET --keep 1 --recipient {}", s3.recipient), 0, "");
     assert!(!archive.expect(&cluster, "backup inspect TARGET", 0, "7 keys").contains("ios-2001"));
-    assert!(entries(&archive.restore(1, "")) == entries(&cluster));
+    assert!(all_entries(&archive.restore(1, "")) == all_entries(&cluster));
 
     let name = printed[archive.target.len()..].split(':').next().unwrap();
-    require(&mut s3.curl(&format!("{dir}{name}"), "-o ours"));
+    require_success(&mut s3.curl(&format!("{dir}{name}"), "-o ours"));
     let script = "age -d -i age.key ours > ours.gz; gzip -dc ours.gz > plain; age -e -i age.key plain > theirs";
-    require(tool("sh").args(["-ec", script]).current_dir(&s3.root));
+    require_success(tool("sh").args(["-ec", script]).current_dir(&s3.root));
     archive.expect(&cluster, &format!("backup inspect {}", s3.file("theirs")), 0, "keys      7");
     archive.expect(&cluster, &format!("backup {}", s3.file("theirs")), 2, "exists and is not a backup");
 
@@ -206,11 +206,11 @@ fn a_large_backup_goes_to_s3_over_tls_and_the_age_tool_can_decrypt_it() {
 fn an_archive_over_tls_survives_rotation_of_its_s3_key_and_is_restored() {
     let s3 = S3::start();
     let cluster = Cluster::start(1, "");
-    require(&mut s3.curl("-locked", "-X PUT -H x-amz-bucket-object-lock-enabled:true"));
+    require_success(&mut s3.curl("-locked", "-X PUT -H x-amz-bucket-object-lock-enabled:true"));
     let rule = "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
     let lock = format!("<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}");
     fs::write(s3.file("lock"), format!("{lock}</ObjectLockConfiguration>")).unwrap();
-    require(&mut s3.curl("-locked?object-lock=", "-T lock"));
+    require_success(&mut s3.curl("-locked?object-lock=", "-T lock"));
     let mut archive = s3.archive("", format!("https://{}:8443", s3.host));
     archive.target = "s3://bucket-locked/ios".to_owned();
     archive.variables.retain(|(name, _)| ["AWS_ENDPOINT_URL_S3", "NO_PROXY"].contains(name));
@@ -219,10 +219,10 @@ fn an_archive_over_tls_survives_rotation_of_its_s3_key_and_is_restored() {
     let use_key = |id| write_profile(&format!("aws_access_key_id = {id}\naws_secret_access_key = {id}-secret"));
     let write_and_wait = |key| {
         cluster.ios(&["put", key, "written"]);
-        archive.catch_up(&cluster);
+        archive.await_caught_up(&cluster);
     };
     let wait_for_log = |part| eventually(part, || fs::read_to_string(s3.file("log")).unwrap().contains(part));
-    ["first", "second", "third", "fourth"].into_iter().for_each(|id| s3.set_key(id, true));
+    ["first", "second", "third", "fourth"].into_iter().for_each(|id| s3.set_access_key(id, true));
     use_key("first");
     let mut command = archive.command(&cluster, "backup --follow TARGET --flush-every 100ms --warn-after 9s");
     let follower = Process::start(command.stderr(fs::File::create(s3.file("log")).unwrap()));
@@ -233,11 +233,11 @@ fn an_archive_over_tls_survives_rotation_of_its_s3_key_and_is_restored() {
     cluster.ios(&["put", "empty", "written"]);
     wait_for_log("The old key stays in use");
     use_key("second");
-    s3.set_key("first", false);
+    s3.set_access_key("first", false);
     write_and_wait("second");
 
     // The key is revoked before there is a new one. The new key comes from a `credential_process`.
-    s3.set_key("second", false);
+    s3.set_access_key("second", false);
     cluster.ios(&["put", "revoked", "written"]);
     wait_for_log("Check the key second from the profile default");
     let print_key = |id| {
@@ -250,12 +250,12 @@ fn an_archive_over_tls_survives_rotation_of_its_s3_key_and_is_restored() {
 
     // The credentials file does not change, so only the server's rejection makes `ios` run that process again.
     print_key("fourth");
-    s3.set_key("third", false);
+    s3.set_access_key("third", false);
     write_and_wait("fourth");
     drop(follower);
     assert_eq!(archive.inspect(&cluster)["gaps"], serde_json::json!([]));
-    let restored = entries(&archive.restore(1, ""));
-    assert!(restored.len() == 6 && restored == entries(&cluster));
+    let restored = all_entries(&archive.restore(1, ""));
+    assert!(restored.len() == 6 && restored == all_entries(&cluster));
 }
 
 #[test]
@@ -264,9 +264,9 @@ fn a_wrong_certificate_key_or_bucket_is_named() {
     let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     // This user may not create buckets. Otherwise SeaweedFS would create the missing bucket on first use.
-    s3.set_key("writer", true);
+    s3.set_access_key("writer", true);
     write_certificates(cluster.root.path(), Vec::new());
-    let other_name = format!("https://{}", relay(&s3, 8443).0);
+    let other_name = format!("https://{}", start_proxy(&s3, 8443).0);
     let key = |id: &str, secret: &str| vec![("AWS_ACCESS_KEY_ID", id.into()), ("AWS_SECRET_ACCESS_KEY", secret.into())];
     for (bucket, variables, parts) in [
         ("bucket", vec![("SSL_CERT_FILE", "ca".into())], ["invalid peer certificate", "authority of this machine"]),
@@ -293,7 +293,7 @@ fn client(cluster: &Cluster) -> Store {
 }
 
 /// All keys with their values, revisions and versions, and whether they have a lease.
-fn entries(cluster: &Cluster) -> Vec<Entry> {
+fn all_entries(cluster: &Cluster) -> Vec<Entry> {
     let mut entries = client(cluster).range("").entries().unwrap();
     entries.iter_mut().for_each(|(_, value)| value.lease.0 = value.lease.0.min(1));
     entries
@@ -303,13 +303,13 @@ fn entries(cluster: &Cluster) -> Vec<Entry> {
 #[derive(Default)]
 struct Link {
     is_cut: bool,
-    open: Vec<TcpStream>,
-    refused: u32,
+    open_connections: Vec<TcpStream>,
+    refused_connections: u32,
 }
 
 /// Starts a TCP proxy in front of a port of S3. Returns its address, and a `Link` with which a test cuts its
 /// connections.
-fn relay(s3: &S3, port: u16) -> (SocketAddr, Arc<Mutex<Link>>) {
+fn start_proxy(s3: &S3, port: u16) -> (SocketAddr, Arc<Mutex<Link>>) {
     let host = s3.host;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = listener.local_addr().unwrap();
@@ -319,7 +319,7 @@ fn relay(s3: &S3, port: u16) -> (SocketAddr, Arc<Mutex<Link>>) {
         for client in listener.incoming().flatten() {
             let mut link = link.lock().unwrap();
             if link.is_cut {
-                link.refused += 1;
+                link.refused_connections += 1;
                 continue;
             }
             let server = TcpStream::connect((host, port)).unwrap();
@@ -328,7 +328,7 @@ fn relay(s3: &S3, port: u16) -> (SocketAddr, Arc<Mutex<Link>>) {
                 to.set_nodelay(true).unwrap();
                 thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
             }
-            link.open.push(client);
+            link.open_connections.push(client);
         }
     });
     (endpoint, shared)
@@ -376,7 +376,7 @@ impl Load {
             let before = self.writes.load(Relaxed);
             eventually("the clients write", || self.writes.load(Relaxed) > before + 20);
             let _paused = self.pause.write().unwrap();
-            (time_between_writes(), entries(cluster))
+            (time_between_writes(), all_entries(cluster))
         })
     }
 }
@@ -386,7 +386,7 @@ impl Load {
 fn run_disaster_recovery(options: &str) -> Nanos {
     let s3 = S3::start();
     let mut cluster = Cluster::start(3, "");
-    let (endpoint, link) = relay(&s3, 8333);
+    let (endpoint, link) = start_proxy(&s3, 8333);
     let options = format!("{options} --recipient {}", s3.recipient);
     let archive = s3.archive("ios", format!("http://{endpoint}"));
     let load = Load::start(&cluster);
@@ -404,11 +404,11 @@ fn run_disaster_recovery(options: &str) -> Nanos {
 
     // The follower is cut off from S3 until one upload has used up its retries.
     link.lock().unwrap().is_cut = true;
-    link.lock().unwrap().open.drain(..).for_each(|socket| _ = socket.shutdown(Shutdown::Both));
+    link.lock().unwrap().open_connections.drain(..).for_each(|socket| _ = socket.shutdown(Shutdown::Both));
     points.extend(load.points_in_time(&cluster));
-    eventually("an upload fails", || link.lock().unwrap().refused > 3);
+    eventually("an upload fails", || link.lock().unwrap().refused_connections > 3);
     link.lock().unwrap().is_cut = false;
-    archive.catch_up(&cluster);
+    archive.await_caught_up(&cluster);
     archive.expect(&cluster, "backup inspect TARGET", 0, "whole and undamaged");
 
     // The follower hangs while the history is compacted, which leaves a gap in the archive.
@@ -417,11 +417,12 @@ fn run_disaster_recovery(options: &str) -> Nanos {
     let [.., (time_in_gap, _)] = load.points_in_time(&cluster);
     cluster.ios(&["cluster", "set", "history_bytes=1000000000"]);
     kill_process(Pid::from_child(&follower.0), Signal::CONT).unwrap();
-    archive.catch_up(&cluster);
+    archive.await_caught_up(&cluster);
     points.extend(load.points_in_time(&cluster));
-    archive.catch_up(&cluster);
-    // `check_errors` removes the segment of the last point in time. That leaves a gap only if another segment follows.
-    archive.catch_up(&cluster);
+    archive.await_caught_up(&cluster);
+    // `check_restore_errors` removes the segment of the last point in time. That leaves a gap only if another segment
+    // follows.
+    archive.await_caught_up(&cluster);
 
     // Everything but S3 is destroyed, in the middle of the load.
     thread::sleep(Duration::from_millis(1500));
@@ -436,20 +437,20 @@ fn run_disaster_recovery(options: &str) -> Nanos {
         chunk
             .iter()
             .zip(&clusters)
-            .for_each(|((time, state), restored)| assert_eq!(entries(restored), *state, "{time}"));
+            .for_each(|((time, state), restored)| assert_eq!(all_entries(restored), *state, "{time}"));
     }
     let last_change = archive.restore(3, "").ios(&["history", "counter", "--limit", "1", "--json"]);
     let last_change: serde_json::Value = serde_json::from_str(&last_change).unwrap();
-    check_errors(&s3, &archive, &machine, &points[19].0);
+    check_restore_errors(&s3, &archive, &machine, &points[19].0);
     end.since(last_change["time"].as_str().unwrap().parse().unwrap())
 }
 
 /// Checks the errors of a restore in three cases: the decryption key is wrong, a segment is corrupted, and that segment
 /// is missing. The segment is the file of the archive that holds the last change before `time`.
-fn check_errors(s3: &S3, archive: &Archive, machine: &Cluster, time: &str) {
+fn check_restore_errors(s3: &S3, archive: &Archive, machine: &Cluster, time: &str) {
     let restore = format!("restore TARGET --id 0 --data new --at {time}");
     archive.expect(machine, &format!("{restore} --identity {}", s3.file("other.key")), 2, "encrypted for another key");
-    let listing = require(&mut s3.curl("", ""));
+    let listing = require_success(&mut s3.curl("", ""));
     let is_needed = |name: &&str| match Object::parse(name) {
         Some((_, Object::Segment(segment))) => {
             segment.start.position < segment.end.position && segment.start.time < time.parse().unwrap()
@@ -457,12 +458,12 @@ fn check_errors(s3: &S3, archive: &Archive, machine: &Cluster, time: &str) {
         _ => false,
     };
     let path = format!("/ios/{}", listing.split(['/', '<']).filter(is_needed).max().unwrap());
-    require(&mut s3.curl(&path, "-o segment"));
+    require_success(&mut s3.curl(&path, "-o segment"));
     let mut content = fs::read(s3.file("segment")).unwrap();
     *content.iter_mut().nth_back(30).unwrap() ^= 1;
     fs::write(s3.file("segment"), content).unwrap();
     for (options, message) in [("-T segment", format!("{path} is damaged")), ("-X DELETE", "gap".to_owned())] {
-        require(&mut s3.curl(&path, options));
+        require_success(&mut s3.curl(&path, options));
         archive.expect(machine, &restore, 4, &message);
         archive.expect(machine, "backup inspect TARGET", 4, &message);
         assert_eq!(archive.inspect(machine)["gaps"].as_array().unwrap().len(), 2);
@@ -492,24 +493,24 @@ fn release_backup_page_works_with_s3() {
     terminal.run(&format!("export AWS_ENDPOINT_URL=http://{}:8333 AWS_REGION=us-east-1", s3.host));
     terminal.run("export AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret IOS_CONFIG=ios.toml");
     terminal.run("ios config example -n 1 > ios.toml");
-    terminal.follow("ios serve --init --data first\nmember=$!\nios put conf/limit 10");
-    terminal.follow(&periodic);
-    terminal.wait_for("cp /var/backups/ios/*.backup ios.backup");
+    terminal.type_block("ios serve --init --data first\nmember=$!\nios put conf/limit 10");
+    terminal.type_block(&periodic);
+    terminal.retry_until_success("cp /var/backups/ios/*.backup ios.backup");
     terminal.run("kill $! $member; wait");
-    terminal.follow(&restore);
-    terminal.follow("$ ios get conf/limit\n10");
-    terminal.follow(&encrypt);
+    terminal.type_block(&restore);
+    terminal.type_block("$ ios get conf/limit\n10");
+    terminal.type_block(&encrypt);
 
     terminal.run("export IOS_IDENTITY=backup.key PUBLIC_KEY=$(age-keygen -y backup.key)");
-    terminal.follow(&follow);
-    terminal.wait_for("ios history conf/limit --archive s3://bucket/ios 2>&1 | grep 'the archive ends'");
+    terminal.type_block(&follow);
+    terminal.retry_until_success("ios history conf/limit --archive s3://bucket/ios 2>&1 | grep 'the archive ends'");
     terminal.run("ios put conf/limit 20");
     let time = time_between_writes();
     terminal.run("ios put conf/limit 30");
-    terminal.wait_for("ios history conf/limit --archive s3://bucket/ios | grep -w '30$'");
+    terminal.retry_until_success("ios history conf/limit --archive s3://bucket/ios | grep -w '30$'");
     terminal.run("kill $!; wait $! || true");
     // The times on the page lie outside this archive, so replace them. `--yes` confirms the plan of `revert`.
     let past = past.replace("2026-12-28T11:40:05Z", &time).replace("--to 3d", "--yes --to 3d").replace("3d", &time);
-    terminal.follow(&past.replace("/var/lib/ios", "/var/lib/restored"));
-    terminal.follow("$ ios get conf/limit\n20");
+    terminal.type_block(&past.replace("/var/lib/ios", "/var/lib/restored"));
+    terminal.type_block("$ ios get conf/limit\n20");
 }

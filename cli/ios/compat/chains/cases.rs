@@ -82,13 +82,17 @@ impl Cases {
         self.trust(template.clone().expired());
         let renewed = self.trust(template);
         self.add("ordinary: root is trusted twice, once expired", &[&leaf().signed_by(&renewed)]);
-        let namesakes: Vec<_> = (0..20).map(|_| self.trust(authority().named("namesake"))).collect();
-        self.add("ordinary: 20 roots have one name", &[&leaf().signed_by(&namesakes[19])]);
+        let same_name_authorities: Vec<_> = (0..20).map(|_| self.trust(authority().named("namesake"))).collect();
+        self.add("ordinary: 20 roots have one name", &[&leaf().signed_by(&same_name_authorities[19])]);
         let impostor = authority().named("namesake").self_signed();
         self.add("untrusted root with a trusted name", &[&leaf().signed_by(&impostor), &impostor]);
-        let maze: Vec<_> = (0..40).map(|_| authority().named("namesake").signed_by(&impostor)).collect();
+        let same_name_intermediates: Vec<_> =
+            (0..40).map(|_| authority().named("namesake").signed_by(&impostor)).collect();
         let holder = leaf().signed_by(&impostor);
-        self.add("40 untrusted intermediates with one name", &Vec::from_iter([&holder].into_iter().chain(&maze)));
+        self.add(
+            "40 untrusted intermediates with one name",
+            &Vec::from_iter([&holder].into_iter().chain(&same_name_intermediates)),
+        );
     }
 
     /// Tests each kind of issuer both as a trusted root and as an intermediate certificate.
@@ -96,30 +100,36 @@ impl Cases {
         let digital_signature = encode(BIT_STRING, [7, 0x80]);
         let other_name = encode(OTHER_NAME, [encode(OBJECT_ID, UNKNOWN_ID), encode(0xa0, encode(NULL, []))].concat());
         let issuers: [(&str, &dyn Fn() -> Template); 16] = [
-            ("has CA:false", &|| blank().critical(BASIC_CONSTRAINTS, sequence(&[]))),
-            ("has no basicConstraints", &blank),
-            ("has version 1", &|| blank().version(1)),
+            ("has CA:false", &|| blank_template().critical_extension(BASIC_CONSTRAINTS, sequence(&[]))),
+            ("has no basicConstraints", &blank_template),
+            ("has version 1", &|| blank_template().version(1)),
             ("has expired", &|| authority().expired()),
             ("is not valid yet", &|| authority().not_yet_valid()),
-            ("lacks keyCertSign", &|| authority().critical(KEY_USAGE, digital_signature.clone())),
-            ("allows only serverAuth", &|| authority().usages(&[SERVER_AUTH])),
-            ("allows only clientAuth", &|| authority().usages(&[CLIENT_AUTH])),
-            ("allows any usage", &|| authority().usages(&[ANY_USAGE])),
-            ("has an unknown critical extension", &|| authority().critical(UNKNOWN_ID, encode(NULL, []))),
+            ("lacks keyCertSign", &|| authority().critical_extension(KEY_USAGE, digital_signature.clone())),
+            ("allows only serverAuth", &|| authority().extended_key_usages(&[SERVER_AUTH])),
+            ("allows only clientAuth", &|| authority().extended_key_usages(&[CLIENT_AUTH])),
+            ("allows any usage", &|| authority().extended_key_usages(&[ANY_USAGE])),
+            ("has an unknown critical extension", &|| authority().critical_extension(UNKNOWN_ID, encode(NULL, []))),
             ("has an unknown extension", &|| authority().extension(UNKNOWN_ID, encode(NULL, []))),
-            ("permits the leaf's name", &|| constrained(PERMITTED, encode(DNS_NAME, "example"))),
-            ("permits only another name", &|| constrained(PERMITTED, encode(DNS_NAME, "other"))),
-            ("excludes the leaf's address", &|| {
-                constrained(EXCLUDED, encode(IP_ADDRESS, [127, 0, 0, 0, 255, 0, 0, 0]))
+            ("permits the leaf's name", &|| {
+                name_constrained_authority(PERMITTED_SUBTREES, encode(DNS_NAME, "example"))
             }),
-            ("constrains an unknown kind of name", &|| constrained(EXCLUDED, other_name.clone())),
+            ("permits only another name", &|| {
+                name_constrained_authority(PERMITTED_SUBTREES, encode(DNS_NAME, "other"))
+            }),
+            ("excludes the leaf's address", &|| {
+                name_constrained_authority(EXCLUDED_SUBTREES, encode(IP_ADDRESS, [127, 0, 0, 0, 255, 0, 0, 0]))
+            }),
+            ("constrains an unknown kind of name", &|| {
+                name_constrained_authority(EXCLUDED_SUBTREES, other_name.clone())
+            }),
             ("requires a policy", &|| authority().extension(POLICY_CONSTRAINTS, sequence(&[encode(0x80, [0])]))),
         ];
         for (name, issuer) in issuers {
             self.add_path(&format!("root {name}"), [issuer(), leaf()]);
             self.add_path(&format!("intermediate {name}"), [authority(), issuer(), leaf()]);
         }
-        self.add_path("intermediate has version 2", [authority(), blank().version(2), leaf()]);
+        self.add_path("intermediate has version 2", [authority(), blank_template().version(2), leaf()]);
     }
 
     fn add_paths(&mut self) {
@@ -132,7 +142,7 @@ impl Cases {
 
         let untrusted_root = authority().self_signed();
         let intermediate = authority().signed_by(&untrusted_root);
-        let version_1 = blank().version(1).signed_by(&untrusted_root);
+        let version_1 = blank_template().version(1).signed_by(&untrusted_root);
         self.trusted.extend([intermediate.clone(), version_1.clone()]);
         self.add("ordinary: only the intermediate is trusted", &[&leaf().signed_by(&intermediate)]);
         self.add("signed by a trusted version 1 leaf", &[&leaf().signed_by(&version_1)]);
@@ -145,10 +155,10 @@ impl Cases {
         for (name, template) in [
             ("has expired", leaf().expired()),
             ("is not valid yet", leaf().not_yet_valid()),
-            ("allows only serverAuth", leaf().usages(&[SERVER_AUTH])),
-            ("allows only clientAuth", leaf().usages(&[CLIENT_AUTH])),
-            ("allows only an unknown usage", leaf().usages(&[UNKNOWN_ID])),
-            ("allows any usage", leaf().usages(&[ANY_USAGE])),
+            ("allows only serverAuth", leaf().extended_key_usages(&[SERVER_AUTH])),
+            ("allows only clientAuth", leaf().extended_key_usages(&[CLIENT_AUTH])),
+            ("allows only an unknown usage", leaf().extended_key_usages(&[UNKNOWN_ID])),
+            ("allows any usage", leaf().extended_key_usages(&[ANY_USAGE])),
             ("has CA:true", leaf().path_length(0)),
             ("has version 1, and so no host", leaf().version(1)),
             ("has version 2, and so no host", leaf().version(2)),
@@ -156,11 +166,14 @@ impl Cases {
             ("has 1000 names", leaf().alternative_names(&many_names)),
             ("has a name beyond ASCII", leaf().alternative_names(&[encode(DNS_NAME, "é.example")])),
             ("has an IP address of 5 bytes", leaf().alternative_names(&[encode(IP_ADDRESS, [1; 5])])),
-            ("has an unknown critical extension", leaf().critical(UNKNOWN_ID, encode(NULL, []))),
+            ("has an unknown critical extension", leaf().critical_extension(UNKNOWN_ID, encode(NULL, []))),
             ("has an unknown extension of 30 KB", leaf().extension(UNKNOWN_ID, encode(OCTET_STRING, [0; 30_000]))),
-            ("has an extension twice", leaf().append(UNKNOWN_ID, Vec::new()).append(UNKNOWN_ID, Vec::new())),
+            (
+                "has an extension twice",
+                leaf().append_extension(UNKNOWN_ID, Vec::new()).append_extension(UNKNOWN_ID, Vec::new()),
+            ),
             ("has a malformed keyUsage", leaf().extension(KEY_USAGE, encode(NULL, []))),
-            ("has a critical key identifier", leaf().critical(SUBJECT_KEY_ID, key_id)),
+            ("has a critical key identifier", leaf().critical_extension(SUBJECT_KEY_ID, key_id)),
             ("has a negative serial number", leaf().serial(&[0x80, 1])),
             ("has a padded serial number", leaf().serial(&[0, 1])),
         ] {
@@ -195,8 +208,8 @@ impl Cases {
             ("as itself", leaf()),
             ("has CA:true", leaf().path_length(0)),
             ("has expired", leaf().expired()),
-            ("allows only serverAuth", leaf().usages(&[SERVER_AUTH])),
-            ("has an unknown critical extension", leaf().critical(UNKNOWN_ID, encode(NULL, []))),
+            ("allows only serverAuth", leaf().extended_key_usages(&[SERVER_AUTH])),
+            ("has an unknown critical extension", leaf().critical_extension(UNKNOWN_ID, encode(NULL, []))),
             ("has another common name", leaf().named("other")),
         ] {
             let certificate = self.trust(template);
@@ -234,9 +247,9 @@ impl Cases {
 }
 
 /// The tags of the two lists in the extension `nameConstraints`.
-const PERMITTED: u8 = 0xa0;
-const EXCLUDED: u8 = 0xa1;
+const PERMITTED_SUBTREES: u8 = 0xa0;
+const EXCLUDED_SUBTREES: u8 = 0xa1;
 
-fn constrained(list: u8, name: Vec<u8>) -> Template {
-    authority().critical(NAME_CONSTRAINTS, sequence(&[encode(list, sequence(&[name]))]))
+fn name_constrained_authority(list: u8, name: Vec<u8>) -> Template {
+    authority().critical_extension(NAME_CONSTRAINTS, sequence(&[encode(list, sequence(&[name]))]))
 }

@@ -97,7 +97,7 @@ impl Key {
         Self::Openssl { directory, digest, algorithm }
     }
 
-    pub fn pair(&self) -> &KeyPair {
+    pub fn key_pair(&self) -> &KeyPair {
         let Self::P256(pair) = self else { panic!("only authorities have other keys") };
         pair
     }
@@ -158,7 +158,7 @@ pub struct Certificate {
 }
 
 /// A version 3 certificate without extensions, with a new key, and a unique name and serial number.
-pub fn blank() -> Template {
+pub fn blank_template() -> Template {
     static NEXT_SERIAL: AtomicU32 = AtomicU32::new(0x0100_0000);
     let serial = NEXT_SERIAL.fetch_add(1, Ordering::Relaxed);
     let template = Template {
@@ -173,12 +173,12 @@ pub fn blank() -> Template {
 }
 
 pub fn authority() -> Template {
-    blank().critical(BASIC_CONSTRAINTS, sequence(&[encode(BOOLEAN, [0xff])]))
+    blank_template().critical_extension(BASIC_CONSTRAINTS, sequence(&[encode(BOOLEAN, [0xff])]))
 }
 
 /// A certificate that both ports accept, if its issuer is trusted.
 pub fn leaf() -> Template {
-    blank().named(ALLOWED_NAME).alternative_names(&[])
+    blank_template().named(ALLOWED_NAME).alternative_names(&[])
 }
 
 impl Template {
@@ -212,7 +212,7 @@ impl Template {
     }
 
     /// Adds an extension, even if the certificate has it already.
-    pub fn append(mut self, id: &'static [u8], value: Vec<u8>) -> Self {
+    pub fn append_extension(mut self, id: &'static [u8], value: Vec<u8>) -> Self {
         self.extensions.push((id, sequence(&[encode(OBJECT_ID, id), encode(OCTET_STRING, value)])));
         self
     }
@@ -220,11 +220,11 @@ impl Template {
     /// Adds or replaces an extension.
     pub fn extension(mut self, id: &'static [u8], value: Vec<u8>) -> Self {
         self.extensions.retain(|(known, _)| *known != id);
-        self.append(id, value)
+        self.append_extension(id, value)
     }
 
     /// Adds or replaces an extension, and marks it as critical.
-    pub fn critical(mut self, id: &'static [u8], value: Vec<u8>) -> Self {
+    pub fn critical_extension(mut self, id: &'static [u8], value: Vec<u8>) -> Self {
         self.extensions.retain(|(known, _)| *known != id);
         let fields = [encode(OBJECT_ID, id), encode(BOOLEAN, [0xff]), encode(OCTET_STRING, value)];
         self.extensions.push((id, sequence(&fields)));
@@ -238,12 +238,12 @@ impl Template {
         self.extension(ALTERNATIVE_NAMES, sequence(&[&required, more].concat()))
     }
 
-    pub fn usages(self, usages: &[&[u8]]) -> Self {
+    pub fn extended_key_usages(self, usages: &[&[u8]]) -> Self {
         self.extension(EXTENDED_KEY_USAGE, sequence(&Vec::from_iter(usages.iter().map(|id| encode(OBJECT_ID, id)))))
     }
 
     pub fn path_length(self, length: u8) -> Self {
-        self.critical(BASIC_CONSTRAINTS, sequence(&[encode(BOOLEAN, [0xff]), encode(INTEGER, [length])]))
+        self.critical_extension(BASIC_CONSTRAINTS, sequence(&[encode(BOOLEAN, [0xff]), encode(INTEGER, [length])]))
     }
 
     pub fn self_signed(self) -> Certificate {

@@ -64,7 +64,7 @@ impl Server {
     }
 
     /// Sends a request to the client port and one to the peer port. Returns for each port whether it responded.
-    fn accepts(&self, client: &Arc<ClientConfig>) -> [bool; 2] {
+    fn accepts_on_each_port(&self, client: &Arc<ClientConfig>) -> [bool; 2] {
         [(CLIENT_PORT, HTTP_REQUEST), (PEER_PORT, &self.peer_request[..])].map(|(port, request)| {
             let session = iosdb_net::tls::connect(client.clone(), &format!("{ALLOWED_HOST}:{port}")).unwrap();
             let mut stream = StreamOwned::new(session, connect((self.host, port).into()));
@@ -80,10 +80,10 @@ fn pem(certificate: &Certificate) -> String {
 }
 
 /// A client that sends the chain of `case` without validating or reordering it.
-fn client(directory: &Path, case: &Case) -> Arc<ClientConfig> {
+fn client_config_for(directory: &Path, case: &Case) -> Arc<ClientConfig> {
     let mut config = client_config(&directory.join("server.crt"), None, b"").unwrap();
     config.alpn_protocols.clear();
-    let key = PrivateKeyDer::Pkcs8(case.chain[0].key().pair().serialize_der().into());
+    let key = PrivateKeyDer::Pkcs8(case.chain[0].key().key_pair().serialize_der().into());
     let key = config.crypto_provider().key_provider.load_private_key(key).unwrap();
     let chain = case.chain.iter().map(|certificate| certificate.der.clone().into()).collect();
     config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
@@ -97,7 +97,7 @@ fn ios_accepts_no_chain_that_etcd_rejects() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     fs::write(directory.join("server.crt"), pem(&server)).unwrap();
-    fs::write(directory.join("server.key"), server.key().pair().serialize_pem()).unwrap();
+    fs::write(directory.join("server.key"), server.key().key_pair().serialize_pem()).unwrap();
     fs::write(directory.join("trusted.crt"), cases.trusted.iter().map(pem).collect::<String>()).unwrap();
     fs::write(directory.join("revoked.crl"), &cases.revocation_list).unwrap();
 
@@ -112,9 +112,11 @@ fn ios_accepts_no_chain_that_etcd_rejects() {
     table += "| --- | --- | --- | --- | --- |\n";
     let mut failed_cases = Vec::new();
     for case in &cases.cases {
-        let client = client(directory, case);
+        let client = client_config_for(directory, case);
         write!(table, "| {} |", case.name).unwrap();
-        for (etcd_accepts, ios_accepts) in etcd.accepts(&client).into_iter().zip(ios.accepts(&client)) {
+        for (etcd_accepts, ios_accepts) in
+            etcd.accepts_on_each_port(&client).into_iter().zip(ios.accepts_on_each_port(&client))
+        {
             let verdict = |is_accepted| if is_accepted { "accepts" } else { "rejects" };
             write!(table, " {} | {} |", verdict(etcd_accepts), verdict(ios_accepts)).unwrap();
             let is_ordinary = case.name.starts_with("ordinary");

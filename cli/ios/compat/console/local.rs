@@ -1,9 +1,9 @@
 //! Tests the web console as it is served by `ios ui`, the local proxy that logs the browser in with a one-time link.
 
-use super::users::require_password;
+use super::users::enable_authentication;
 use crate::fixture::{
-    Cluster, Process, code_and_text, connect, eventually,
-    http::{exchange, send_request, split},
+    Cluster, Process, connect, eventually, exit_code_and_output,
+    http::{exchange, send_request, status_and_body},
 };
 use chromium::Browser;
 use rustix::process::{Pid, Signal, kill_process};
@@ -18,10 +18,10 @@ use std::{
 fn the_link_logs_in_only_once_and_the_session_survives_the_loss_of_the_member() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "color", "blue"]);
-    let first = require_password(&cluster);
+    let first = enable_authentication(&cluster);
     let endpoint = cluster.client_address(first).to_string();
     let command = |user| cluster.command(&["ui", "--no-open", "--endpoints", &endpoint, "--user", user]);
-    let (code, text) = code_and_text(&mut command("root:wrong"));
+    let (code, text) = exit_code_and_output(&mut command("root:wrong"));
     assert!(code != 0 && text.contains("password"), "{text}");
     let mut ui = Process::start(command("root:right").stdout(Stdio::piped()).stderr(Stdio::null()));
     let link = BufReader::new(ui.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
@@ -44,14 +44,14 @@ fn the_link_logs_in_only_once_and_the_session_survives_the_loss_of_the_member() 
         ("GET /ui/../keys/color", String::new(), 404),
         ("DELETE /keys/color", format!("{secret}Origin: http://127.0.0.1:1\r\n"), 403),
     ] {
-        assert_eq!(send_request(address, line, &headers, b"").0, status, "{line} {headers}");
+        assert_eq!(send_request(address, line, &headers, b"").status, status, "{line} {headers}");
     }
     let rebound = format!("GET /keys/color HTTP/1.1\r\nHost: evil.example\r\n{secret}\r\n");
-    assert_eq!(split(&exchange(address, rebound.as_bytes())).0, 403);
+    assert_eq!(status_and_body(&exchange(address, rebound.as_bytes())).0, 403);
 
     cluster.kill(first);
     browser.expect(".figure", "2 of 3 members up");
-    browser.view("/key?key=color");
+    browser.open_console_page("/key?key=color");
     browser.expect("main:not([data-stale]) .value", "blue");
 }
 

@@ -6,8 +6,8 @@ mod users;
 use crate::fixture::{
     Cluster, Process, eventually,
     http::send_request,
-    incident::{DELETED, FLOODED, Incident, LOCK, REWRITTEN},
-    undo::fill,
+    incident::{DELETED_PREFIX, FLOODED_PREFIX, Incident, LOCK, REWRITTEN_KEY},
+    undo::write_keys,
 };
 use chromium::{Browser, Key};
 use rustix::process::Signal;
@@ -17,13 +17,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-fn console_of(cluster: &Cluster, id: u8) -> String {
+fn console_url(cluster: &Cluster, id: u8) -> String {
     format!("http://{}/ui", cluster.client_address(id))
 }
 
 /// Opens the overview page, runs `navigate`, and asserts that it has used at most three clicks.
 fn within_three_clicks(browser: &mut Browser, navigate: impl FnOnce(&mut Browser)) {
-    browser.view("/overview");
+    browser.open_console_page("/overview");
     browser.clicks = 0;
     navigate(browser);
     assert!(browser.clicks <= 3, "{} clicks", browser.clicks);
@@ -32,51 +32,51 @@ fn within_three_clicks(browser: &mut Browser, navigate: impl FnOnce(&mut Browser
 #[test]
 fn each_question_of_an_incident_is_answered_within_three_clicks() {
     let cluster = Cluster::start(3, "");
-    let browser = &mut Browser::open(&console_of(&cluster, (cluster.leader() + 1) % 3));
+    let browser = &mut Browser::open(&console_url(&cluster, (cluster.leader() + 1) % 3));
     let incident = Incident::start(&cluster);
     within_three_clicks(browser, |browser| {
         browser.click("nav a", "Clients");
         browser.expect("[aria-label='Busiest clients'] tbody tr:first-child", "collector");
-        browser.expect("[aria-label='Busiest prefixes'] tbody tr:first-child", FLOODED);
+        browser.expect("[aria-label='Busiest prefixes'] tbody tr:first-child", FLOODED_PREFIX);
     });
     within_three_clicks(browser, |browser| {
         browser.wait("parseFloat(document.querySelector('[aria-label=Requests] .legend b').textContent) > 0");
         browser.click("a.figure", "Data");
-        browser.expect("tbody tr:first-child .node", FLOODED);
+        browser.expect("tbody tr:first-child .node", FLOODED_PREFIX);
     });
     let lock = format!("[aria-label={LOCK}]");
     within_three_clicks(browser, |browser| {
         browser.click("nav a", "Locks");
-        for fact in ["holds", &format!("pid {}", incident.holder), " ago"] {
+        for fact in ["holds", &format!("pid {}", incident.holder_pid), " ago"] {
             browser.expect(&format!("{lock} tbody tr:first-child"), fact);
         }
         browser.expect(&lock, "1 waiter");
     });
     within_three_clicks(browser, |browser| {
         browser.click("nav a", "Keys");
-        browser.click(&format!("[aria-label='Expand {DELETED}']"), "");
-        browser.click(".node a", &REWRITTEN[DELETED.len()..]);
+        browser.click(&format!("[aria-label='Expand {DELETED_PREFIX}']"), "");
+        browser.click(".node a", &REWRITTEN_KEY[DELETED_PREFIX.len()..]);
         browser.expect("[aria-label=Details]", "deployer");
         browser.expect("[aria-label=Details] time", " ago");
     });
     within_three_clicks(browser, |browser| {
         browser.click("nav a", "History");
-        browser.fill("filter", DELETED);
+        browser.fill("filter", DELETED_PREFIX);
         browser.press(Key::Enter);
-        browser.expect(".breadcrumbs", DELETED);
-        browser.click(&format!("#revision-{} button", incident.deletion), "Undo");
+        browser.expect(".breadcrumbs", DELETED_PREFIX);
+        browser.click(&format!("#revision-{} button", incident.deletion_revision), "Undo");
         browser.click("dialog button", "Change 19 keys");
         browser.expect("dialog", "19 keys restored, 1 key left alone");
-        browser.expect("dialog tr:has(.warn)", REWRITTEN);
+        browser.expect("dialog tr:has(.warn)", REWRITTEN_KEY);
     });
-    assert_eq!(cluster.ios(&["get", "--prefix", DELETED]).matches("old").count(), 19);
-    assert_eq!(cluster.ios(&["get", REWRITTEN]), "new\n");
+    assert_eq!(cluster.ios(&["get", "--prefix", DELETED_PREFIX]).matches("old").count(), 19);
+    assert_eq!(cluster.ios(&["get", REWRITTEN_KEY]), "new\n");
 
-    browser.view("/locks");
+    browser.open_console_page("/locks");
     browser.click(&format!("{lock} button"), "Revoke");
     browser.expect("dialog", "The holder runs on until it notices");
     browser.click("dialog button", "Revoke lease");
-    browser.wait(&format!("!document.body.textContent.includes('pid {}')", incident.holder));
+    browser.wait(&format!("!document.body.textContent.includes('pid {}')", incident.holder_pid));
 }
 
 #[test]
@@ -87,10 +87,10 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let third = (leader + 2) % 3;
-    browser.visit(&console_of(&cluster, leader));
+    browser.visit(&console_url(&cluster, leader));
     browser.expect(".figure", "3 of 3 members up");
     // `new_tab` switches to the new tab, and returns the previous one.
-    let leader_tab = browser.new_tab(&console_of(&cluster, follower));
+    let leader_tab = browser.new_tab(&console_url(&cluster, follower));
     browser.expect(".figure", "3 of 3 members up");
 
     cluster.kill(leader);
@@ -123,7 +123,7 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
 #[test]
 fn the_second_of_two_editors_sees_the_conflict() {
     let cluster = Cluster::start(1, "");
-    let console = console_of(&cluster, cluster.leader());
+    let console = console_url(&cluster, cluster.leader());
     let mut browser = Browser::open(&format!("{console}/#/keys"));
     browser.expect(".empty", "No keys here");
     browser.click("button", "New key");
@@ -168,7 +168,7 @@ fn the_second_of_two_editors_sees_the_conflict() {
     browser.click("dialog button", "Delete key");
     browser.expect(".empty", "This key does not exist");
 
-    browser.view("/history?prefix=app/");
+    browser.open_console_page("/history?prefix=app/");
     browser.click(".revision:nth-of-type(3) button", "Revert");
     browser.click("dialog button", "Change 1 key");
     browser.expect("dialog", "1 key restored");
@@ -179,19 +179,19 @@ fn the_second_of_two_editors_sees_the_conflict() {
 fn history_is_filtered_and_undoes_whole_operations() {
     let cluster = Cluster::start(1, "");
     let address = cluster.client_address(cluster.leader());
-    fill(&cluster, "jobs/", 2500);
+    write_keys(&cluster, "jobs/", 2500);
     cluster.ios(&["delete", "--prefix", "jobs/"]);
     for (agent, key) in [("job", "a"), ("other", "b"), ("#10 job", "c")] {
         send_request(address, &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), b"1");
     }
-    let mut browser = Browser::open(&format!("{}/#/history", console_of(&cluster, 0)));
+    let mut browser = Browser::open(&format!("{}/#/history", console_url(&cluster, 0)));
     browser.expect("#revision-9", "2,500 keys with the prefix jobs/");
     browser.click("[name=author]", "");
     browser.fill("author", "other");
     browser.press(Key::Enter);
     browser.expect(".revision:only-of-type", "Revision 11");
     for filter in ["to=1000", "from=9000000000000"] {
-        browser.view(&format!("/history?{filter}"));
+        browser.open_console_page(&format!("/history?{filter}"));
         browser.expect(".empty", "No changes");
     }
     // The first list ends in the middle of the deletion. The second list shows the undo of that deletion.
@@ -200,7 +200,7 @@ fn history_is_filtered_and_undoes_whole_operations() {
         ("author=browser", "2,500 keys deleted", "3\n"),
         ("author=job&from=1000&to=9000000000000", "2 keys deleted", "1\n"),
     ] {
-        browser.view(&format!("/history?{filter}"));
+        browser.open_console_page(&format!("/history?{filter}"));
         browser.click(".revision button", "Undo");
         browser.click("dialog button", "Change");
         browser.expect("dialog .notice.good", result);
@@ -217,7 +217,7 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     let user_agent = format!("User-Agent: {MARKUP}\r\n");
     let key: String = MARKUP.bytes().map(|byte| format!("%{byte:02x}")).collect();
     let put = |key: &str, value: &[u8]| {
-        assert_eq!(send_request(address, &format!("PUT /keys/{key}"), &user_agent, value).0, 200)
+        assert_eq!(send_request(address, &format!("PUT /keys/{key}"), &user_agent, value).status, 200)
     };
     cluster.ios(&["role", "add", "any"]);
     cluster.ios(&["role", "grant", "any", "read", MARKUP]);
@@ -226,7 +226,7 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     put(&"w".repeat(2000), &[b'w'; 100_000]);
     put("%e2%80%aetxt.exe", b"");
     put("%ff%00&%23", b"\xff\0\r\n");
-    let mut browser = Browser::open(&console_of(&cluster, 0));
+    let mut browser = Browser::open(&console_url(&cluster, 0));
     browser.resize(360);
     let pages = [
         ("/overview", "1 of 1 member up"),
@@ -250,18 +250,18 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     ];
     for (page, text) in pages {
         put(&key, json!([script, page.len()]).to_string().as_bytes());
-        browser.view(page);
+        browser.open_console_page(page);
         browser.expect("main", text);
         assert_eq!(browser.run("!window.hacked && !document.querySelector('main img, main script')"), true, "{page}");
         assert_eq!(browser.run("document.documentElement.scrollWidth <= innerWidth"), true, "{page}");
     }
-    browser.view("/keys");
+    browser.open_console_page("/keys");
     browser.click(".node a", r"\xff\x00&#");
     browser.click("button", "Edit");
     browser.click("dialog button", "Save");
     browser.expect("#toast", "Saved");
-    assert_eq!(send_request(address, "GET /keys/%ff%00&%23", "", b"").2, b"\xff\0\r\n");
-    let head = send_request(address, "GET /ui/", "", b"").1;
+    assert_eq!(send_request(address, "GET /keys/%ff%00&%23", "", b"").body, b"\xff\0\r\n");
+    let head = send_request(address, "GET /ui/", "", b"").head;
     assert!(
         ["script-src 'self';", "frame-ancestors 'none'", "trusted-types 'none'"]
             .iter()
@@ -278,9 +278,11 @@ fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
         // Half of the keys are directly under `flat/`, and the others are spread over a thousand prefixes.
         let prefix = if batch < 1000 { format!("flat/{batch:03}") } else { format!("tree/{batch}/") };
         let line = Vec::from_iter((0..500).map(|key| format!("put {prefix}{key:03} {key:032}"))).join("; ");
-        eventually("the keys are written", || send_request(address, "POST /request", "", line.as_bytes()).0 == 200);
+        eventually("the keys are written", || {
+            send_request(address, "POST /request", "", line.as_bytes()).status == 200
+        });
     }
-    let mut browser = Browser::open(&console_of(&cluster, 0));
+    let mut browser = Browser::open(&console_url(&cluster, 0));
     browser.expect(".figure", "1,000,000");
     let log_length = cluster.log(0).len();
     let pages = [
@@ -300,9 +302,9 @@ fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
     ];
     let medians = pages.map(|(page, text)| {
         let mut times = [(); 3].map(|()| {
-            browser.view("/nothing");
+            browser.open_console_page("/nothing");
             let started = Instant::now();
-            browser.view(page);
+            browser.open_console_page(page);
             browser.expect("main", text);
             started.elapsed()
         });

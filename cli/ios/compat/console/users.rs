@@ -1,6 +1,6 @@
 //! Tests logins and permissions in the web console.
 
-use super::console_of;
+use super::console_url;
 use crate::{
     fixture::{Cluster, assert_success, dev::Dev, http::send_request},
     tools::tool,
@@ -18,12 +18,12 @@ fn enter_credentials(browser: &mut Browser, user_field: &str, user: &str, passwo
 
 /// Adds the user `root` with the password "right", and enables authentication. Returns the leader, which has applied
 /// that change.
-pub fn require_password(cluster: &Cluster) -> u8 {
+pub fn enable_authentication(cluster: &Cluster) -> u8 {
     let leader = cluster.leader();
     let body = br#"{"name": "root", "password": "right", "user": "root", "role": "root"}"#;
     for path in ["user/add", "user/grant", "enable"] {
         assert_eq!(
-            send_request(cluster.client_address(leader), &format!("POST /v3/auth/{path}"), "", body).0,
+            send_request(cluster.client_address(leader), &format!("POST /v3/auth/{path}"), "", body).status,
             200,
             "{path}"
         );
@@ -43,7 +43,7 @@ fn users_see_and_change_only_what_their_roles_allow() {
     let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "secret/plan", "classified"]);
     cluster.ios(&["put", "public/motd", "hello"]);
-    let browser = &mut Browser::open(&format!("{}/#/access", console_of(&cluster, 0)));
+    let browser = &mut Browser::open(&format!("{}/#/access", console_url(&cluster, 0)));
     for user in ["root", "eve"] {
         browser.click("button", "Add user");
         enter_credentials(browser, "name", user, "right");
@@ -58,13 +58,13 @@ fn users_see_and_change_only_what_their_roles_allow() {
     browser.expect("main", "These are your own rights");
     for view in ["/overview", "/keys", "/key?key=secret/plan", "/history?prefix=secret/", "/locks", "/locks?tab=leases"]
     {
-        browser.view(view);
+        browser.open_console_page(view);
         browser.expect("main", "Permission denied");
     }
-    browser.view("/clients");
+    browser.open_console_page("/clients");
     assert_eq!(browser.run("document.cookie == '' && !document.body.textContent.includes('secret')"), true);
 
-    let eve_tab = browser.new_tab(&format!("{}/#/access", console_of(&cluster, 0)));
+    let eve_tab = browser.new_tab(&format!("{}/#/access", console_url(&cluster, 0)));
     enter_credentials(browser, "user", "root", "right");
     browser.click("button", "Add role");
     browser.fill("name", "readers");
@@ -76,9 +76,9 @@ fn users_see_and_change_only_what_their_roles_allow() {
     grant_role(browser, "eve", "readers");
 
     let root_tab = std::mem::replace(&mut browser.tab, eve_tab);
-    browser.view("/keys?prefix=secret/");
+    browser.open_console_page("/keys?prefix=secret/");
     browser.expect(".empty a", "public/");
-    browser.view("/");
+    browser.open_console_page("/");
     browser.click(".node a", "motd");
     browser.expect(".value", "hello");
     browser.click("button", "Edit");
@@ -103,7 +103,7 @@ fn a_password_logs_in_without_a_leader_and_every_page_works() {
     let mut cluster = Cluster::start(3, "");
     let lease = cluster.ios(&["lease", "grant", "1h"]);
     cluster.ios(&["put", "color", "blue", "--lease", lease.trim()]);
-    let survivor = require_password(&cluster);
+    let survivor = enable_authentication(&cluster);
     (1..3).for_each(|other| cluster.kill((survivor + other) % 3));
     let browser = &mut Browser::open(&format!("http://{}/", cluster.client_address(survivor)));
     enter_credentials(browser, "user", "root", "right");
@@ -118,7 +118,7 @@ fn a_password_logs_in_without_a_leader_and_every_page_works() {
         ("/access", "Add user"),
         ("/key?key=color", lease.trim()),
     ] {
-        browser.view(view);
+        browser.open_console_page(view);
         browser.expect("[data-stale]", text);
     }
     browser.click("button", "Delete");
@@ -175,7 +175,7 @@ fn a_certificate_logs_in_and_no_other_site_can_use_it() {
     browser.expect("body", "ok");
     writes.iter().for_each(|write| assert_eq!(browser.run(write), "opaque"));
     browser.tab = console_tab;
-    browser.view("/keys");
+    browser.open_console_page("/keys");
     browser.expect(".empty", "No keys here");
     writes.iter().for_each(|write| assert_eq!(browser.run(write), "basic"));
     browser.expect("h2", "2 keys");

@@ -20,9 +20,9 @@ use prost::Message;
 use std::mem;
 
 /// etcd's default for `--max-request-bytes`: 1.5 MiB.
-const VALUE_MAX: usize = 3 << 19;
+const REQUEST_BYTES_MAX: usize = 3 << 19;
 /// The largest gRPC message that etcd accepts by default: 2 MiB.
-const MESSAGE_MAX: usize = 2 << 20;
+const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 fn put(key: &str, value_length: usize) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: vec![b'v'; value_length].into(), ..Default::default() }
@@ -36,7 +36,7 @@ fn txn(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..Default::default() }
 }
 
-fn nested(success: Vec<RequestOp>) -> RequestOp {
+fn nested_txn(success: Vec<RequestOp>) -> RequestOp {
     operation(Request::RequestTxn(txn(success)))
 }
 
@@ -63,7 +63,7 @@ impl Comparison {
         self.streams = idle;
         self.streams[0]
             .wait(&mut self.servers[0], "a progress notification", |stream| stream.progress_notifications > 0);
-        self.set("idle", "", 0);
+        self.put_plain("idle", "", 0);
         for (stream, server) in self.streams.iter_mut().zip(&mut self.servers) {
             stream.wait(server, "the events of idle watches", |stream| stream.has_events_for(2));
         }
@@ -84,17 +84,17 @@ impl Comparison {
         if repeated_compaction[0].is_ok() != repeated_compaction[1].is_ok() {
             self.record_difference("compaction at 0");
         }
-        self.set("barrier", "", 0);
-        self.barrier();
+        self.put_plain("barrier", "", 0);
+        self.await_and_compare_events();
         self.compact(self.generator.revision);
         self.create_watch(&watch_all(self.generator.revision));
-        self.barrier();
+        self.await_and_compare_events();
     }
 
     /// Tests a put that has two errors at once, and the order of keys with equal values in a range sorted by value.
     pub fn check_errors_and_ties(&mut self) {
         self.put(&PutRequest { ignore_value: true, lease: 99, ..put("missing", 0) });
-        (0..40).for_each(|number| self.set(&format!("tie/{number}"), &format!("{}", number * 7 % 3), 0));
+        (0..40).for_each(|number| self.put_plain(&format!("tie/{number}"), &format!("{}", number * 7 % 3), 0));
         self.range(&RangeRequest { sort_order: 2, sort_target: 4, ..all_keys() });
         self.delete(&DeleteRangeRequest { key: "tie/".into(), range_end: "tie0".into(), prev_kv: true });
     }
@@ -130,7 +130,7 @@ impl Comparison {
         for server in &mut self.servers {
             eventually("the lease ends", || server.call::<RangeResponse>(RANGE, &leased_key).unwrap()[0].count == 0);
         }
-        self.barrier();
+        self.await_and_compare_events();
     }
 
     /// Checks that exactly one of the two servers rejects `transaction`. The transaction must not change any key.
@@ -148,10 +148,10 @@ impl Comparison {
         let in_untaken_branch =
             |put| TxnRequest { failure: vec![operation(Request::RequestPut(put))], ..Default::default() };
         self.put(&put(&"k".repeat(100_000), 1));
-        self.put(&put("long", VALUE_MAX - 100));
-        self.check_over_limit("size of a request", &in_untaken_branch(put("long", VALUE_MAX)));
-        let overhead = put("long", VALUE_MAX).encoded_len() - VALUE_MAX;
-        for length in [VALUE_MAX + 1, MESSAGE_MAX - overhead, MESSAGE_MAX - overhead + 1] {
+        self.put(&put("long", REQUEST_BYTES_MAX - 100));
+        self.check_over_limit("size of a request", &in_untaken_branch(put("long", REQUEST_BYTES_MAX)));
+        let overhead = put("long", REQUEST_BYTES_MAX).encoded_len() - REQUEST_BYTES_MAX;
+        for length in [REQUEST_BYTES_MAX + 1, MESSAGE_BYTES_MAX - overhead, MESSAGE_BYTES_MAX - overhead + 1] {
             self.call_expecting_equal::<PutResponse>(PUT, &put("long", length));
         }
         for count in [126, 127, 128, 129] {
@@ -159,12 +159,12 @@ impl Comparison {
             self.transaction(&TxnRequest { compare, ..Default::default() });
             self.transaction(&TxnRequest { failure: vec![get(0); count], ..Default::default() });
             self.transaction(&txn(vec![get(0); count]));
-            self.transaction(&txn(vec![nested(vec![get(0); count])]));
+            self.transaction(&txn(vec![nested_txn(vec![get(0); count])]));
         }
-        let deep = |depth| txn((1..depth).fold(vec![get(0)], |inner, _| vec![nested(inner)]));
+        let deep = |depth| txn((1..depth).fold(vec![get(0)], |inner, _| vec![nested_txn(inner)]));
         [15, 16].into_iter().for_each(|depth| self.transaction(&deep(depth)));
         self.check_over_limit("size of a transaction", &deep(17));
-        let wide = |width| txn(vec![nested(vec![nested(vec![get(0); width]); width]); width]);
+        let wide = |width| txn(vec![nested_txn(vec![nested_txn(vec![get(0); width]); width]); width]);
         self.transaction(&wide(16));
         self.check_over_limit("size of a transaction", &wide(32));
     }
@@ -172,11 +172,11 @@ impl Comparison {
     /// Tests one revision that deletes many large keys. The previous key-value pairs (`prev_kv`) in its events add up
     /// to several times the store's size limit for one reply.
     pub fn check_large_revision(&mut self) {
-        self.barrier();
+        self.await_and_compare_events();
         self.watches.clone().into_iter().filter(|id| *id != 0).for_each(|id| self.cancel_watch(id));
         (0..12).for_each(|number| self.put(&PutRequest { lease: 10, ..put(&format!("large/{number}"), 600_000) }));
         self.create_watch(&WatchCreateRequest { fragment: true, key: Bytes::from("large/"), ..watch_all(0) });
         self.call_expecting_equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: 10 });
-        self.barrier();
+        self.await_and_compare_events();
     }
 }

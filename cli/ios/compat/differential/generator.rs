@@ -34,7 +34,7 @@ const KEYS: [&[u8]; 18] = [
 ];
 const VALUES: [&[u8]; 6] = [b"", b"\0", b"1", b"10", b"2", b"\xff"];
 const LEASES: [i64; 6] = [1, 2, 3, -1, i64::MIN, i64::MAX];
-const EXTREMES: [i64; 8] = [-1, -2, i64::MIN, i64::MAX, i64::MAX - 1, (1 << 32) - 1, 1 << 32, (1 << 32) + 1];
+const EXTREME_INTEGERS: [i64; 8] = [-1, -2, i64::MIN, i64::MAX, i64::MAX - 1, (1 << 32) - 1, 1 << 32, (1 << 32) + 1];
 
 pub struct Generator {
     rng: ChaCha8Rng,
@@ -53,12 +53,12 @@ impl Generator {
         Self { rng: ChaCha8Rng::seed_from_u64(seed), revision: 1, compacted_revision: 0 }
     }
 
-    pub fn below(&mut self, bound: i64) -> i64 {
+    pub fn random_below(&mut self, bound: i64) -> i64 {
         self.rng.random_range(0..bound)
     }
 
     pub fn one_in(&mut self, count: i64) -> bool {
-        self.below(count) == 0
+        self.random_below(count) == 0
     }
 
     pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -72,7 +72,7 @@ impl Generator {
 
     /// One of the `count` values of an enum, or occasionally an unknown value.
     fn enum_value(&mut self, count: i64) -> i32 {
-        if self.one_in(25) { self.pick(&[count as i32, -1, i32::MAX]) } else { self.below(count) as i32 }
+        if self.one_in(25) { self.pick(&[count as i32, -1, i32::MAX]) } else { self.random_below(count) as i32 }
     }
 
     fn key(&mut self) -> Bytes {
@@ -80,7 +80,7 @@ impl Generator {
     }
 
     fn range_end(&mut self) -> Bytes {
-        match self.below(4) {
+        match self.random_below(4) {
             0 => Bytes::new(),
             1 => Bytes::from_static(b"\0"),
             _ => self.key(),
@@ -93,11 +93,11 @@ impl Generator {
 
     /// Generates a revision at either end of the history, within it, or far outside it.
     pub fn revision(&mut self) -> i64 {
-        match self.below(10) {
-            0 => self.pick(&EXTREMES),
-            1 | 2 => self.compacted_revision - 1 + self.below(3),
-            3 | 4 => self.revision - 1 + self.below(4),
-            _ => self.revision - self.below((self.revision - self.compacted_revision).clamp(1, 40)),
+        match self.random_below(10) {
+            0 => self.pick(&EXTREME_INTEGERS),
+            1 | 2 => self.compacted_revision - 1 + self.random_below(3),
+            3 | 4 => self.revision - 1 + self.random_below(4),
+            _ => self.revision - self.random_below((self.revision - self.compacted_revision).clamp(1, 40)),
         }
     }
 
@@ -118,11 +118,12 @@ impl Generator {
         RangeRequest {
             key: self.key(),
             range_end: self.range_end(),
-            limit: self.sometimes(2, |this| if this.one_in(8) { this.pick(&EXTREMES) } else { this.below(8) }),
+            limit: self
+                .sometimes(2, |this| if this.one_in(8) { this.pick(&EXTREME_INTEGERS) } else { this.random_below(8) }),
             revision: self.sometimes(4, Self::revision),
             sort_order: self.sometimes(2, |this| this.enum_value(3)),
             // An unknown sort target crashes etcd.
-            sort_target: self.sometimes(2, |this| this.below(5) as i32),
+            sort_target: self.sometimes(2, |this| this.random_below(5) as i32),
             serializable: self.one_in(4),
             keys_only: self.one_in(4),
             count_only: self.one_in(8),
@@ -139,9 +140,13 @@ impl Generator {
 
     fn compare(&mut self) -> Compare {
         let target = self.enum_value(5);
-        let operand_kind = if self.one_in(10) { self.below(6) as i32 } else { target };
+        let operand_kind = if self.one_in(10) { self.random_below(6) as i32 } else { target };
         let target_union = match operand_kind {
-            0 => Some(TargetUnion::Version(if self.one_in(8) { self.pick(&EXTREMES) } else { self.below(4) })),
+            0 => Some(TargetUnion::Version(if self.one_in(8) {
+                self.pick(&EXTREME_INTEGERS)
+            } else {
+                self.random_below(4)
+            })),
             1 => Some(TargetUnion::CreateRevision(self.sometimes(2, Self::revision))),
             2 => Some(TargetUnion::ModRevision(self.sometimes(2, Self::revision))),
             3 => Some(TargetUnion::Value(self.pick(&VALUES).into())),
@@ -154,18 +159,18 @@ impl Generator {
 
     pub fn transaction(&mut self) -> TxnRequest {
         let is_read_only = self.one_in(6);
-        self.nested(2, is_read_only, &mut false)
+        self.nested_transaction(2, is_read_only, &mut false)
     }
 
     /// `has_open_delete` is set once the transaction has a delete with an open-ended range. Later puts then avoid
     /// `ignore_value` and `ignore_lease`, which crash etcd if that delete has removed the put's key.
-    fn nested(&mut self, depth_left: u32, is_read_only: bool, has_open_delete: &mut bool) -> TxnRequest {
-        let compare = (0..self.below(3)).map(|_| self.compare()).collect();
+    fn nested_transaction(&mut self, depth_left: u32, is_read_only: bool, has_open_delete: &mut bool) -> TxnRequest {
+        let compare = (0..self.random_below(3)).map(|_| self.compare()).collect();
         let mut branch = |this: &mut Self| {
-            let length = this.below(5);
-            let mut request = || match this.below(12) {
+            let length = this.random_below(5);
+            let mut request = || match this.random_below(12) {
                 0 | 1 if depth_left > 0 => {
-                    Some(Request::RequestTxn(this.nested(depth_left - 1, is_read_only, has_open_delete)))
+                    Some(Request::RequestTxn(this.nested_transaction(depth_left - 1, is_read_only, has_open_delete)))
                 }
                 2 if this.one_in(30) => None,
                 3..7 if !is_read_only => {
@@ -188,7 +193,7 @@ impl Generator {
     /// A transaction that contains just one compare or one operation, in any branch and at any depth of nesting. That
     /// compare or operation alone decides whether the transaction is authorized.
     pub fn transaction_with_one_part(&mut self) -> TxnRequest {
-        let request = match self.below(6) {
+        let request = match self.random_below(6) {
             0 => return TxnRequest { compare: vec![self.compare()], ..Default::default() },
             1 => Request::RequestRange(self.range()),
             2 => Request::RequestPut(self.put()),

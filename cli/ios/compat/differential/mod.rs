@@ -13,7 +13,7 @@ mod watches;
 use crate::{
     etcd_import::Etcd,
     fixture::{Cluster, unique_loopback_address},
-    tools::{INSTALL_HINT, require, tool},
+    tools::{INSTALL_HINT, require_success, tool},
 };
 use generator::Generator;
 use iosdb_gateway::{
@@ -59,7 +59,7 @@ struct Comparison {
     start_revision_max: i64,
     /// How often each listed difference has occurred.
     differences: BTreeMap<&'static str, usize>,
-    calls: usize,
+    call_count: usize,
     failed_calls: usize,
     events: usize,
 }
@@ -109,7 +109,7 @@ impl Comparison {
             watches: BTreeSet::new(),
             start_revision_max: 0,
             differences: BTreeMap::new(),
-            calls: 0,
+            call_count: 0,
             failed_calls: 0,
             events: 0,
         };
@@ -123,7 +123,7 @@ impl Comparison {
     #[track_caller]
     fn assert_same<T: PartialEq + Debug>(&self, request: &impl Debug, ios: &T, etcd: &T) {
         let truncated = |value: &dyn Debug| format!("{value:?}").chars().take(8000).collect::<String>();
-        let calls = self.calls;
+        let calls = self.call_count;
         let Generator { revision, compacted_revision, .. } = &self.generator;
         assert!(
             ios == etcd,
@@ -146,7 +146,7 @@ impl Comparison {
             normalize_identity(response.header());
             self.generator.revision = self.generator.revision.max(response.header().unwrap().revision);
         }
-        self.calls += 1;
+        self.call_count += 1;
         self.failed_calls += usize::from(results[1].is_err());
         results
     }
@@ -166,7 +166,7 @@ impl Comparison {
     // ---- Calls whose responses may differ in a listed way. The differing part is normalized before the comparison.
 
     /// Puts a key on both servers, with the default options.
-    fn set(&mut self, key: &str, value: &str, lease: i64) {
+    fn put_plain(&mut self, key: &str, value: &str, lease: i64) {
         self.put(&PutRequest {
             key: key.to_owned().into(),
             value: value.to_owned().into(),
@@ -290,18 +290,18 @@ impl Comparison {
     /// Compares the servers' watch events so far, their leases, and their keys at both the current and the oldest
     /// revision.
     fn compare_whole_state(&mut self) {
-        self.barrier();
+        self.await_and_compare_events();
         self.range(&all_keys());
         self.range(&RangeRequest { revision: self.generator.compacted_revision, ..all_keys() });
         self.compare_leases().into_iter().for_each(|id| self.time_to_live(&LeaseTimeToLiveRequest { id, keys: true }));
     }
 
     fn random_request(&mut self) {
-        match self.generator.below(100) {
+        match self.generator.random_below(100) {
             0..86 => self.random_key_request(),
             86..93 => self.random_lease_request(),
             93 => {
-                self.barrier();
+                self.await_and_compare_events();
                 let revision = self.generator.revision();
                 self.compact(revision);
             }
@@ -311,7 +311,7 @@ impl Comparison {
 
     fn random_key_request(&mut self) {
         let generator = &mut self.generator;
-        match generator.below(86) {
+        match generator.random_below(86) {
             0..27 => {
                 let put = generator.put();
                 self.put(&put);
@@ -334,9 +334,10 @@ impl Comparison {
     fn random_lease_request(&mut self) {
         let generator = &mut self.generator;
         let id = if generator.one_in(20) { 0 } else { generator.lease() };
-        match generator.below(7) {
+        match generator.random_below(7) {
             0..3 => {
-                let request = LeaseGrantRequest { id: generator.lease(), ttl: 100_000 * (1 + generator.below(3)) };
+                let request =
+                    LeaseGrantRequest { id: generator.lease(), ttl: 100_000 * (1 + generator.random_below(3)) };
                 self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &request);
             }
             3 => _ = self.call_expecting_equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id }),
@@ -346,7 +347,7 @@ impl Comparison {
             }
             _ => {
                 let requests = [id, generator.lease(), generator.lease()].map(|id| LeaseKeepAliveRequest { id });
-                let requests = &requests[..=generator.below(3) as usize];
+                let requests = &requests[..=generator.random_below(3) as usize];
                 let [ios, etcd] = self.call_with_many::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", requests);
                 self.assert_same(&requests, &ios, &etcd);
             }
@@ -355,19 +356,19 @@ impl Comparison {
 
     fn random_watch_request(&mut self) {
         let open_watches: Vec<i64> = self.watches.iter().copied().filter(|id| *id != 0).collect();
-        if self.generator.below(12) >= open_watches.len() as i64 {
+        if self.generator.random_below(12) >= open_watches.len() as i64 {
             let create = self.generator.watch();
             return self.create_watch(&create);
         }
         let id = if self.generator.one_in(5) { self.generator.watch_id() } else { self.generator.pick(&open_watches) };
-        self.barrier();
+        self.await_and_compare_events();
         self.cancel_watch(id);
     }
 }
 
 /// Fails unless the installed `etcd` has a version for which the list of differences is valid.
 fn require_etcd_3_5() {
-    let version = require(tool("etcd").arg("--version"));
+    let version = require_success(tool("etcd").arg("--version"));
     let patch = version.lines().next().and_then(|line| line.strip_prefix("etcd Version: 3.5.")?.parse::<u32>().ok());
     assert!(patch.is_some_and(|patch| patch >= 30), "this needs etcd 3.5.30 or a later 3.5. {INSTALL_HINT}\n{version}");
 }
@@ -383,7 +384,7 @@ fn listed_differences(heading: &str) -> BTreeSet<&'static str> {
     rows.skip(2).map(|row| row.split('|').nth(1).unwrap().trim()).collect()
 }
 
-fn assert_listed(observed: BTreeMap<&'static str, usize>, heading: &str) {
+fn assert_differences_listed(observed: BTreeMap<&'static str, usize>, heading: &str) {
     let observed: BTreeSet<_> = observed.into_keys().collect();
     assert_eq!(observed, listed_differences(heading), "left: observed differences, right: documented ones");
 }
@@ -407,9 +408,9 @@ fn ios_and_etcd_differ_only_in_the_listed_ways() {
     comparison.check_large_revision();
     comparison.compare_whole_state();
     comparison.end_idle_streams(idle);
-    let Comparison { calls, failed_calls, events, differences, .. } = comparison;
+    let Comparison { call_count: calls, failed_calls, events, differences, .. } = comparison;
     println!(
         "seed {seed}: {calls} calls, {failed_calls} of them failed, {events} events; differences: {differences:#?}"
     );
-    assert_listed(differences, RESPONSES_HEADING);
+    assert_differences_listed(differences, RESPONSES_HEADING);
 }

@@ -31,7 +31,7 @@ impl Server {
             let header = self.token.as_deref().map(|token| ("token", token));
             match self.client.open(&format!("/etcdserverpb.{method}"), header.as_slice()).unwrap() {
                 Some(call) => return call,
-                None => self.exchange(),
+                None => self.flush_and_read(),
             }
         }
     }
@@ -47,14 +47,14 @@ impl Server {
             match call.poll_next()? {
                 Poll::Ready(Some(response)) => responses.push(response),
                 Poll::Ready(None) => return Ok(responses),
-                Poll::Pending => self.exchange(),
+                Poll::Pending => self.flush_and_read(),
             }
             assert!(started_at.elapsed() < TIMEOUT, "no answer to {method}");
         }
     }
 
     /// Sends the queued frames, and reads from the socket for at most 10 ms.
-    pub fn exchange(&mut self) {
+    pub fn flush_and_read(&mut self) {
         loop {
             self.client.advance().unwrap();
             let output = self.client.take_output();

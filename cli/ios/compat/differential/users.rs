@@ -5,8 +5,8 @@
 //! responses can be compared too.
 
 use super::{
-    Comparison, GRANT, HasHeader, PUT, RANGE, TXN, assert_listed, corners::watch_all, env_number, generator::operation,
-    server::Server, watches::Stream,
+    Comparison, GRANT, HasHeader, PUT, RANGE, TXN, assert_differences_listed, corners::watch_all, env_number,
+    generator::operation, server::Server, watches::Stream,
 };
 use iosdb_gateway::{
     Code,
@@ -31,11 +31,11 @@ const REVOKE: &str = "Lease/LeaseRevoke";
 #[derive(Default)]
 pub struct Users {
     /// The user who makes the calls.
-    current: usize,
+    current_user: usize,
     /// For each user, the token from Ios and the token from etcd.
     tokens: Vec<[String; 2]>,
     /// For each lease, the user who created it.
-    owners: BTreeMap<i64, usize>,
+    lease_owners: BTreeMap<i64, usize>,
     /// For each method, how many calls Ios has allowed, and how many it has denied. Calls by `root` are not counted.
     verdicts: BTreeMap<String, [usize; 2]>,
 }
@@ -95,7 +95,7 @@ fn has_empty_interval(method: &str, request: &impl Message) -> bool {
 
 impl Comparison {
     fn act_as(&mut self, user: usize) {
-        self.users.current = user;
+        self.users.current_user = user;
         for (server, token) in self.servers.iter_mut().zip(&self.users.tokens[user]) {
             server.token = Some(token.clone());
         }
@@ -103,7 +103,7 @@ impl Comparison {
 
     /// Whether the lease `id` has no keys in Ios. Queries Ios as `root`.
     fn query_lease_is_empty(&mut self, id: i64) -> bool {
-        let user = self.users.current;
+        let user = self.users.current_user;
         let request = pb::LeaseTimeToLiveRequest { id, keys: true };
         self.act_as(ROOT);
         let replies = self.servers[0].call::<pb::LeaseTimeToLiveResponse>("Lease/LeaseTimeToLive", &[request]);
@@ -119,13 +119,13 @@ impl Comparison {
         requests: &[impl Message],
         results: &mut [Result<Vec<R>, CallError>; 2],
     ) {
-        let user = self.users.current;
+        let user = self.users.current_user;
         let denied = results.each_ref().map(is_denied);
         let leases = Vec::from_iter(requests.iter().flat_map(|request| used_leases(method, request)));
         if user != ROOT {
             self.users.verdicts.entry(method.to_owned()).or_default()[usize::from(denied[0])] += 1;
-            let owned = leases.iter().filter(|lease| self.users.owners.contains_key(lease));
-            let (own, foreign): (Vec<i64>, Vec<i64>) = owned.partition(|lease| self.users.owners[*lease] == user);
+            let owned = leases.iter().filter(|lease| self.users.lease_owners.contains_key(lease));
+            let (own, foreign): (Vec<i64>, Vec<i64>) = owned.partition(|lease| self.users.lease_owners[*lease] == user);
             // A successful write may itself have removed the lease's last key, so the lease is checked only after calls
             // that changed nothing.
             let is_unchanged = denied[0] || method == KEEP_ALIVE;
@@ -149,9 +149,9 @@ impl Comparison {
         }
         match method {
             GRANT if results[1].is_ok() => {
-                self.users.owners.insert(decode::<pb::LeaseGrantRequest>(&requests[0]).id, user);
+                self.users.lease_owners.insert(decode::<pb::LeaseGrantRequest>(&requests[0]).id, user);
             }
-            REVOKE if results[1].is_ok() => _ = self.users.owners.remove(&leases[0]),
+            REVOKE if results[1].is_ok() => _ = self.users.lease_owners.remove(&leases[0]),
             _ => {}
         }
     }
@@ -215,10 +215,10 @@ impl Comparison {
     }
 
     /// Sends a random request about users or roles. The request changes nothing unless the current user is `root`.
-    fn random_management(&mut self) {
+    fn random_auth_request(&mut self) {
         let user = self.generator.pick(&USERS[1..]).to_owned();
         let role = self.generator.pick(&ROLES);
-        match self.generator.below(40) {
+        match self.generator.random_below(40) {
             0..8 => _ = self.call_auth("UserGrantRole", &pb::AuthUserGrantRoleRequest { user, role: role.into() }),
             8..13 => {
                 _ = self.call_auth("UserRevokeRole", &pb::AuthUserRevokeRoleRequest { name: user, role: role.into() })
@@ -237,7 +237,7 @@ impl Comparison {
                 let granted = etcd.unwrap_or_default();
                 let new = self.generator.permission();
                 // Roles keep about three permissions each.
-                match granted.get(self.generator.below(6) as usize) {
+                match granted.get(self.generator.random_below(6) as usize) {
                     Some(old) => self.revoke_permission(role, old.clone()),
                     None if self.generator.one_in(20) => self.revoke_permission(role, new),
                     None => self.grant_permission(role, new),
@@ -248,17 +248,17 @@ impl Comparison {
 
     /// Creates and cancels a watch in the user's own streams, and checks that both servers allow it or both deny it,
     /// except for known differences.
-    fn random_watch_verdict(&mut self, streams: &mut [Stream; 2]) {
+    fn check_random_watch_permission(&mut self, streams: &mut [Stream; 2]) {
         let create = WatchCreateRequest { start_revision: 1 << 40, watch_id: 1, ..self.generator.watch() };
         let request = RequestUnion::CreateRequest(create.clone());
         let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 1 });
         mem::swap(&mut self.streams, streams);
         let [ios, etcd] = [0, 1].map(|server_index| {
             self.streams[server_index].send(&request);
-            let response = self.next_control(server_index, &request);
+            let response = self.next_control_response(server_index, &request);
             if !response.canceled {
                 self.streams[server_index].send(&cancel);
-                self.next_control(server_index, &cancel);
+                self.next_control_response(server_index, &cancel);
             }
             response
         });
@@ -280,8 +280,8 @@ impl Comparison {
     }
 
     fn random_request_of_user(&mut self, streams: &mut [Stream; 2]) {
-        match self.generator.below(100) {
-            0..8 => self.random_watch_verdict(streams),
+        match self.generator.random_below(100) {
+            0..8 => self.check_random_watch_permission(streams),
             8..28 => {
                 let transaction = self.generator.transaction_with_one_part();
                 self.transaction(&transaction);
@@ -289,7 +289,7 @@ impl Comparison {
             28..44 => self.random_lease_request(),
             44 => _ = self.compare_leases(),
             45 => self.compact(1),
-            46 | 47 => self.random_management(),
+            46 | 47 => self.random_auth_request(),
             _ => self.random_key_request(),
         }
     }
@@ -333,13 +333,13 @@ fn authorization_differs_from_etcd_only_as_documented() {
     comparison.check_rare_cases();
     for number in 1..=requests {
         comparison.act_as(ROOT);
-        match comparison.generator.below(40) {
+        match comparison.generator.random_below(40) {
             _ if number % 100 == 0 => comparison.compare_whole_state(),
-            0..10 => comparison.random_management(),
+            0..10 => comparison.random_auth_request(),
             10 => comparison.random_key_request(),
             _ => {}
         }
-        let user = 1 + comparison.generator.below(3) as usize;
+        let user = 1 + comparison.generator.random_below(3) as usize;
         comparison.act_as(user);
         comparison.random_request_of_user(&mut streams[user]);
     }
@@ -351,5 +351,5 @@ fn authorization_differs_from_etcd_only_as_documented() {
     }
     let response_differences = super::listed_differences(super::RESPONSES_HEADING);
     differences.retain(|name, _| !response_differences.contains(name));
-    assert_listed(differences, "## Differences in verdicts");
+    assert_differences_listed(differences, "## Differences in verdicts");
 }

@@ -69,7 +69,7 @@ impl Stream {
                 return;
             }
             assert!(started_at.elapsed() < 3 * TIMEOUT, "waiting for {description}");
-            server.exchange();
+            server.flush_and_read();
         }
     }
 
@@ -111,15 +111,15 @@ impl Stream {
 impl Comparison {
     /// Waits for one server's next control response, which reports that a watch was created or canceled. `server_index`
     /// is 0 for Ios and 1 for etcd.
-    pub fn next_control(&mut self, server_index: usize, request: &RequestUnion) -> WatchResponse {
+    pub fn next_control_response(&mut self, server_index: usize, request: &RequestUnion) -> WatchResponse {
         let description = format!("the answer of server {server_index} to {request:?}");
         self.streams[server_index]
             .wait(&mut self.servers[server_index], &description, |stream| !stream.control_responses.is_empty());
         self.streams[server_index].control_responses.pop_front().unwrap()
     }
 
-    fn compare_control(&mut self, request: &RequestUnion) -> WatchResponse {
-        let [ios, etcd] = [0, 1].map(|server_index| self.next_control(server_index, request));
+    fn compare_control_responses(&mut self, request: &RequestUnion) -> WatchResponse {
+        let [ios, etcd] = [0, 1].map(|server_index| self.next_control_response(server_index, request));
         self.assert_same(request, &ios, &etcd);
         etcd
     }
@@ -128,7 +128,7 @@ impl Comparison {
         let request = RequestUnion::CreateRequest(create.clone());
         let start = create.start_revision;
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
-        let created = self.compare_control(&request);
+        let created = self.compare_control_responses(&request);
         if created.canceled {
             return;
         }
@@ -137,7 +137,7 @@ impl Comparison {
         // reports no progress on a stream while such a watch is open.
         let is_compacted = (1..self.generator.compacted_revision).contains(&start);
         if is_compacted {
-            assert_eq!(self.compare_control(&request).compact_revision, self.generator.compacted_revision);
+            assert_eq!(self.compare_control_responses(&request).compact_revision, self.generator.compacted_revision);
         }
         if is_compacted || start > self.generator.revision + 10 {
             return self.cancel_watch(created.watch_id);
@@ -151,16 +151,16 @@ impl Comparison {
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
         if self.watches.remove(&watch_id) {
-            self.compare_control(&request);
+            self.compare_control_responses(&request);
         }
     }
 
     /// Waits until every watch has received all its events, and compares the events of both servers.
-    pub fn barrier(&mut self) {
+    pub fn await_and_compare_events(&mut self) {
         // Create a new revision, so that the next progress response can be told apart from older ones.
-        self.set("barrier", "", 0);
+        self.put_plain("barrier", "", 0);
         while self.generator.revision < self.start_revision_max {
-            self.set("barrier", "", 0);
+            self.put_plain("barrier", "", 0);
         }
         let revision = self.generator.revision;
         for (stream, server) in self.streams.iter_mut().zip(&mut self.servers) {

@@ -4,13 +4,13 @@
 use crate::{
     etcd_clients::GO_EXAMPLE,
     fixture::{
-        code_and_text,
-        dev::with_script,
-        pages::{marked_blocks, read},
+        dev::dev_with_script,
+        exit_code_and_output,
+        pages::{marked_blocks, read_repository_file},
     },
     network::Network,
     pages::terminal::Terminal,
-    tools::{require, search_path, tool},
+    tools::{require_success, search_path, tool},
 };
 use std::{
     sync::Mutex,
@@ -18,37 +18,44 @@ use std::{
 };
 
 /// For each buggy client: its name, the kind of fault that exposes its bug, and a part of its failure message.
-const BUGS: [(&str, &str, &str); 5] = [
+const BUGGY_CLIENTS: [(&str, &str, &str); 5] = [
     ("retried_increment", "lost-reply", "the counter is"),
     ("ignored_compaction", "compacted-watch", "the mirror lacks"),
     ("forgotten_revision", "broken-watch", "the mirror lacks"),
     ("ignored_lease", "expired-lease", "has written after its successor"),
     ("stale_token", "expired-token", "keeps failing: etcdserver: invalid auth token"),
 ];
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+const REPOSITORY_ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-/// Runs `script` under `ios dev` with `options`. Returns the exit code, the output, and the duration of the run.
-fn run(options: &str, script: &str) -> (i32, String, Duration) {
-    let directory = tempfile::tempdir().unwrap();
-    let started = Instant::now();
-    let mut command = with_script(directory.path(), options, script);
-    command.env("PATH", search_path()).env("NODE_PATH", format!("{ROOT}/target/etcd3/node_modules"));
-    let (code, printed) = code_and_text(command.env("PYTHONDONTWRITEBYTECODE", "1").current_dir(&directory));
-    (code, printed, started.elapsed())
+struct FinishedRun {
+    code: i32,
+    /// Standard output, followed by standard error.
+    printed: String,
+    duration: Duration,
 }
 
-fn client(arguments: &str) -> String {
-    format!("python3 {ROOT}/cli/ios/compat/faults/clients.py {arguments}")
+/// Runs `script` under `ios dev` with `options`.
+fn run_under_dev(options: &str, script: &str) -> FinishedRun {
+    let directory = tempfile::tempdir().unwrap();
+    let started = Instant::now();
+    let mut command = dev_with_script(directory.path(), options, script);
+    command.env("PATH", search_path()).env("NODE_PATH", format!("{REPOSITORY_ROOT}/target/etcd3/node_modules"));
+    let (code, printed) = exit_code_and_output(command.env("PYTHONDONTWRITEBYTECODE", "1").current_dir(&directory));
+    FinishedRun { code, printed, duration: started.elapsed() }
+}
+
+fn client_command(arguments: &str) -> String {
+    format!("python3 {REPOSITORY_ROOT}/cli/ios/compat/faults/clients.py {arguments}")
 }
 
 fn assert_passes(options: &str, script: &str) {
-    let (code, printed, _) = run(options, script);
+    let FinishedRun { code, printed, .. } = run_under_dev(options, script);
     assert_eq!(code, 0, "{options} -- {script}\n{printed}");
 }
 
 /// Calls `run` for each case in a thread of its own, and returns the results in order.
 fn run_in_parallel<T: Send, R: Send>(cases: impl IntoIterator<Item = T>, run: impl Fn(T) -> R + Sync) -> Vec<R> {
-    require(tool("python3").args(["-c", "import aetcd"]));
+    require_success(tool("python3").args(["-c", "import aetcd"]));
     std::thread::scope(|scope| {
         let threads = Vec::from_iter(cases.into_iter().map(|case| scope.spawn(|| run(case))));
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()
@@ -66,21 +73,21 @@ fn with_ten_seeds<R: Send>(run: impl Fn(&str) -> R + Sync) -> Vec<R> {
 
 #[test]
 fn each_buggy_client_fails_under_its_fault_and_the_repaired_client_passes() {
-    run_in_parallel(BUGS, |(name, kind, failure)| {
+    run_in_parallel(BUGGY_CLIENTS, |(name, kind, failure)| {
         let options = format!("-n 1 --faults={kind} --seed 1");
-        let (code, printed, _) = run(&options, &client(&format!("{name} 60")));
+        let FinishedRun { code, printed, .. } = run_under_dev(&options, &client_command(&format!("{name} 60")));
         assert!(code == 1 && printed.contains(failure) && printed.contains(&format!("n0 {kind}: ")), "{printed}");
-        assert_passes(&options, &client(&format!("{name} 8 repaired")));
+        assert_passes(&options, &client_command(&format!("{name} 8 repaired")));
     });
 }
 
 #[test]
 fn release_the_default_faults_find_each_bug_within_30_seconds() {
-    run_in_parallel(BUGS, |(name, ..)| assert_passes("", &client(&format!("{name} 20"))));
-    for (name, _, failure) in BUGS {
-        let runs = with_ten_seeds(|options| run(options, &client(&format!("{name} 30"))));
-        let found = runs.iter().filter(|(code, printed, _)| *code == 1 && printed.contains(failure));
-        let seconds = Vec::from_iter(found.map(|(.., time)| time.as_secs()));
+    run_in_parallel(BUGGY_CLIENTS, |(name, ..)| assert_passes("", &client_command(&format!("{name} 20"))));
+    for (name, _, failure) in BUGGY_CLIENTS {
+        let runs = with_ten_seeds(|options| run_under_dev(options, &client_command(&format!("{name} 30"))));
+        let failed_runs = runs.iter().filter(|run| run.code == 1 && run.printed.contains(failure));
+        let seconds = Vec::from_iter(failed_runs.map(|run| run.duration.as_secs()));
         println!("{name} fails after these seconds: {seconds:?}");
         assert!(seconds.iter().filter(|seconds| **seconds < 30).count() >= 9, "{name}");
     }
@@ -88,8 +95,8 @@ fn release_the_default_faults_find_each_bug_within_30_seconds() {
 
 #[test]
 fn release_the_repaired_clients_pass_with_ten_seeds() {
-    for (name, ..) in BUGS {
-        let script = client(&format!("{name} 20 repaired"));
+    for (name, ..) in BUGGY_CLIENTS {
+        let script = client_command(&format!("{name} 20 repaired"));
         with_ten_seeds(|options| assert_passes(options, &script));
     }
 }
@@ -97,7 +104,7 @@ fn release_the_repaired_clients_pass_with_ten_seeds() {
 /// A lock holder may lose its lock, but it must report that, and must not work after its successor has begun.
 #[test]
 fn release_the_recipes_pass_with_ten_seeds() {
-    let examples = format!("{ROOT}/docs/examples");
+    let examples = format!("{REPOSITORY_ROOT}/docs/examples");
     let python = format!("python3 {examples}/python/example.py");
     let node = format!("node {examples}/node/example.js");
     for example in [python, node, GO_EXAMPLE.display().to_string()] {
@@ -132,7 +139,7 @@ fn the_page_finds_its_bug() {
     terminal.write("crash", &crash);
     terminal.run("ios dev -- sh -e crash");
     terminal.start_server(harness.trim());
-    terminal.wait_for("ios status --endpoints 127.0.0.1:2379 | grep 'on purpose'");
+    terminal.retry_until_success("ios status --endpoints 127.0.0.1:2379 | grep 'on purpose'");
 }
 
 #[test]
@@ -141,7 +148,11 @@ fn release_the_page_runs_go_test_and_cargo_test() {
     let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
     write("store_test.go", &go.replace("etcd/client/v3", "etcd/clientv3"));
-    let dependency = read("docs/recipes/rust-client.md").split("```toml\n").nth(1).unwrap().replace("../ios", ROOT);
+    let dependency = read_repository_file("docs/recipes/rust-client.md")
+        .split("```toml\n")
+        .nth(1)
+        .unwrap()
+        .replace("../ios", REPOSITORY_ROOT);
     let package = "[package]\nname = 'example'\nedition = '2024'\n[lib]\npath = 'lib.rs'\n";
     write("Cargo.toml", &format!("{package}{}", dependency.split("```").next().unwrap()));
     write("lib.rs", &rust);

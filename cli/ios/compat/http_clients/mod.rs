@@ -95,7 +95,7 @@ impl Client {
 }
 
 /// Starts two members with TLS. Returns the cluster and the certificate files for its clients.
-fn start(has_client_ca: bool) -> (Cluster, Vec<String>) {
+fn start_tls_cluster(has_client_ca: bool) -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::prepare(2, "");
     write_certificates(cluster.root.path(), cluster.addresses.iter().map(ToString::to_string).collect());
     let [ca, cert, key] = ["ca", "cert", "key"].map(|name| cluster.root.path().join(name).display().to_string());
@@ -131,7 +131,7 @@ fn clients(cluster: &Cluster, certificate_files: &[String]) -> Vec<Client> {
 }
 
 /// Checks that every client gets the same responses as the first one.
-fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
+fn assert_same_responses(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
     for (method, path, body, status) in requests {
         for client in &clients[1..] {
             // An election on a busy machine changes the term in the responses, so a difference counts only if it
@@ -147,9 +147,9 @@ fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
 }
 
 fn check_clients(has_client_ca: bool) {
-    let (mut cluster, certificate_files) = start(has_client_ca);
+    let (mut cluster, certificate_files) = start_tls_cluster(has_client_ca);
     let clients = clients(&cluster, &certificate_files);
-    compare(&clients, &READS);
+    assert_same_responses(&clients, &READS);
     for client in &clients {
         assert!(client.send_request("GET", "/metrics", "").body.contains("\nios_member_id 0\n"), "{client:?}");
         assert_eq!(client.send_request("POST", "/v3/kv/put", r#"{"key": "Yg==", "value": "MQ=="}"#).status, 200);
@@ -171,7 +171,7 @@ fn check_clients(has_client_ca: bool) {
     check_prometheus(&cluster, &certificate_files);
     cluster.kill(1);
     eventually("the quorum is lost", || get(cluster.http_address(0), "/readyz").0 == 503);
-    compare(&clients, &READS_WITHOUT_QUORUM);
+    assert_same_responses(&clients, &READS_WITHOUT_QUORUM);
 }
 
 /// Checks that Prometheus can scrape the member with and without TLS.

@@ -1,11 +1,11 @@
 //! Tests of the documentation pages whose commands run on several machines.
 //!
 //! `marked_blocks(page)` returns the code blocks that the page marks with the name of the running test, and
-//! `Terminal::follow` runs such a block.
+//! `Terminal::type_block` runs such a block.
 
 use super::terminal::{SLOW_ELECTIONS, Terminal};
 use crate::{
-    fixture::pages::{marked_blocks, read},
+    fixture::pages::{marked_blocks, read_repository_file},
     network::Network,
 };
 
@@ -18,7 +18,14 @@ struct Site {
 
 /// The `ios.toml` of `docs/start/three-machines.md`.
 fn configuration() -> String {
-    read("docs/start/three-machines.md").split("```toml\n").nth(1).unwrap().split("```").next().unwrap().to_owned()
+    read_repository_file("docs/start/three-machines.md")
+        .split("```toml\n")
+        .nth(1)
+        .unwrap()
+        .split("```")
+        .next()
+        .unwrap()
+        .to_owned()
 }
 
 impl Site {
@@ -51,12 +58,12 @@ fn security_page_maintains_certificates() {
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("ios.toml", &configuration());
     terminal.run("ios tls init --config ios.toml >> ios.toml && ios tls issue billing && cp -r tls first");
-    terminal.follow(&renew);
-    terminal.follow(&change_authorities);
+    terminal.type_block(&renew);
+    terminal.type_block(&change_authorities);
     let verify = |ca| format!("openssl verify -CAfile {ca}/trust/ca.crt tls/users/root.crt");
     terminal.run(&format!("{} && ! {}", verify("tls"), verify("first")));
     terminal.run(r#"printf '[[member]]\nid = 3\npeer = "10.0.0.4:7100"\nclient = "10.0.0.4:7200"\n' >> ios.toml"#);
-    terminal.follow(&admit);
+    terminal.type_block(&admit);
     terminal.run("ls tls/n3/*.crt");
 }
 
@@ -70,11 +77,11 @@ fn maintenance_page_replaces_two_members() {
         let member = format!("[[member]]\nid = {id}\npeer = \"{host}:7100\"\nclient = \"{host}:7200\"\n");
         machine.write("ios.toml", &format!("[tls]\ninsecure = true\n{}{member}", configuration()));
         machine.run(&format!("{SLOW_ELECTIONS}; ip address add {host}/24 dev bridge0"));
-        machine.follow(&join.replace("--id 3", &format!("--id {id}")));
-        site.operator.wait_for(&format!("ios member ls | grep '^n{id} .* learner'"));
+        machine.type_block(&join.replace("--id 3", &format!("--id {id}")));
+        site.operator.retry_until_success(&format!("ios member ls | grep '^n{id} .* learner'"));
         site.machines.push(machine);
     }
-    site.operator.follow(&change);
+    site.operator.type_block(&change);
     site.machines[0].run("wait $!");
     site.operator.run("ios health --wait --endpoints 10.0.0.4:7200 && ios get a --endpoints 10.0.0.5:7200");
 }
@@ -86,15 +93,15 @@ fn disasters_page_replaces_lost_disks() {
     let lose_disk = "kill -9 $!; wait; rm -r /var/lib/ios";
     site.operator.run("disk() { ios member ls | grep '^n2 .* voter' | cut -c 1-12; }; first=$(disk)");
     site.machines[2].run(lose_disk);
-    site.machines[2].follow(&replace);
-    site.operator.wait_for("second=$(disk) && [ -n \"$second\" ] && [ \"$second\" != \"$first\" ]");
+    site.machines[2].type_block(&replace);
+    site.operator.retry_until_success("second=$(disk) && [ -n \"$second\" ] && [ \"$second\" != \"$first\" ]");
     site.operator.run("ios health --wait");
 
     site.machines[2].run(lose_disk);
-    site.machines[2].follow(&replace.replace(" --replace", ""));
+    site.machines[2].type_block(&replace.replace(" --replace", ""));
     // Skip the expected lines that end in "ago". They describe the member that lost its disk, and vary between runs in
     // the elapsed time, in the wording of that time, and in the member's lag.
     let lines = manual_steps.lines().map(|line| if line.ends_with(" ago") { "..." } else { line });
-    site.operator.follow(&lines.collect::<Vec<_>>().join("\n"));
+    site.operator.type_block(&lines.collect::<Vec<_>>().join("\n"));
     site.operator.run("ios health --wait && [ \"$(disk)\" != \"$second\" ]");
 }

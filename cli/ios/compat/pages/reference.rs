@@ -1,6 +1,6 @@
 //! Runs the examples on the reference pages in `docs/`. Examples that need more than one machine are left out.
 //!
-//! `marked_blocks` returns the code blocks that a page marks with the name of the running test. `Terminal::follow`
+//! `marked_blocks` returns the code blocks that a page marks with the name of the running test. `Terminal::type_block`
 //! types a block into a shell, and checks the results.
 
 use super::terminal::{SLOW_ELECTIONS, Terminal};
@@ -10,8 +10,8 @@ use crate::{fixture::pages::marked_blocks, network::Network};
 fn etcd_page_examples_work() {
     let [grpc, json] = marked_blocks("docs/reference/etcd.md");
     let mut terminal = Terminal::open(&Network::enter());
-    terminal.follow(&grpc);
-    terminal.follow(&json);
+    terminal.type_block(&grpc);
+    terminal.type_block(&json);
 }
 
 #[test]
@@ -23,19 +23,19 @@ fn http_page_examples_work() {
     terminal.write("photo.jpg", "a photo");
     // The `Date` header is not compared, because its weekday and month are words that change.
     let lines = transcript.lines().map(|line| if line.starts_with("Date: ") { "..." } else { line });
-    terminal.follow(&lines.collect::<Vec<_>>().join("\n"));
+    terminal.type_block(&lines.collect::<Vec<_>>().join("\n"));
 }
 
 #[test]
 fn configuration_page_examples_work() {
     let [commands] = marked_blocks("docs/reference/configuration.md");
-    Terminal::open(&Network::enter()).follow(&commands);
+    Terminal::open(&Network::enter()).type_block(&commands);
 }
 
 #[test]
 fn quorums_page_example_works() {
     let [command] = marked_blocks("docs/reference/consistency.md");
-    Terminal::open(&Network::enter()).follow(&command);
+    Terminal::open(&Network::enter()).type_block(&command);
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn the_page_of_ios_quorum_works() {
     let [file, transcript] = marked_blocks("docs/reference/quorum.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("plan.toml", &file);
-    terminal.follow(&transcript);
+    terminal.type_block(&transcript);
 }
 
 #[test]
@@ -53,11 +53,11 @@ fn monitoring_page_finds_a_dead_member() {
     terminal.run(SLOW_ELECTIONS);
     terminal.start_cluster();
     terminal.elect_n0();
-    terminal.follow(&healthy);
+    terminal.type_block(&healthy);
     terminal.run("ios dev fault crash n2");
     // The output shows how to restart the dead member. That command includes the member's environment variables.
     let settings = SLOW_ELECTIONS.trim_start_matches("export ");
-    terminal.follow(&degraded.replace("ios serve", &format!("{settings} ios serve")));
+    terminal.type_block(&degraded.replace("ios serve", &format!("{settings} ios serve")));
 }
 
 /// The rows depend on what clients are doing at the time, so only the headers of the tables are compared.
@@ -67,12 +67,12 @@ fn console_page_shows_the_real_columns() {
     let mut terminal = Terminal::open(&Network::enter());
     terminal.start_cluster();
     terminal.run("ios watch jobs/ & ios lock migration -- sleep 600 &");
-    terminal.wait_for("ios leader migration && ios clients | grep jobs/");
+    terminal.retry_until_success("ios leader migration && ios clients | grep jobs/");
     terminal.run("for value in 1 2 3 4 5 6; do ios put conf/port $value; done");
     for block in blocks {
         let is_shown = |line: &&str| line.starts_with("$ ") || line.starts_with(char::is_uppercase);
         let lines = block.lines().filter(is_shown).map(|line| format!("{line}\n...\n"));
-        terminal.follow(&lines.collect::<String>());
+        terminal.type_block(&lines.collect::<String>());
     }
 }
 
@@ -91,8 +91,9 @@ fn users_page_sets_a_lost_root_password() {
     let [passwd] = marked_blocks("docs/operations/users.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("ios.toml", "[[member]]\nid = 0\npeer = \"127.0.0.1:7100\"\nclient = \"127.0.0.1:7200\"\n");
-    terminal.follow("export IOS_CONFIG=ios.toml\nios serve --init\necho lost | ios user add root && ios auth enable");
-    terminal.follow("kill $! && wait\nios serve --root-on-loopback\nios health --wait");
+    terminal
+        .type_block("export IOS_CONFIG=ios.toml\nios serve --init\necho lost | ios user add root && ios auth enable");
+    terminal.type_block("kill $! && wait\nios serve --root-on-loopback\nios health --wait");
     terminal.run(&format!("echo new | {passwd}"));
-    terminal.follow("kill $! && wait\nios serve\nios put a 1 --user root:new");
+    terminal.type_block("kill $! && wait\nios serve\nios put a 1 --user root:new");
 }

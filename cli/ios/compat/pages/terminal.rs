@@ -18,13 +18,13 @@ use tempfile::TempDir;
 
 /// Commands that contain one of these strings run until they are stopped, so they count as servers here. A person would
 /// run them in a second terminal.
-const SERVERS: [&str; 6] = ["ios dev", "ios serve", "ios watch", " --follow ", " --every ", "curl -N"];
+const SERVER_COMMANDS: [&str; 6] = ["ios dev", "ios serve", "ios watch", " --follow ", " --every ", "curl -N"];
 /// These commands only read. They are repeated until they print what the page shows, because a test enters commands
 /// much faster than a person, so that background processes may not have caught up yet.
-const READS: [&str; 8] =
+const READ_ONLY_COMMANDS: [&str; 8] =
     ["ios ls", "ios get", "ios count", "ios status", "ios doctor", "ios member ls", "cat ", "psql "];
 /// Commands that contain one of these strings print times, ids or log indexes. So their numbers are not compared.
-const VARYING: [&str; 9] =
+const COMMANDS_WITH_VARYING_OUTPUT: [&str; 9] =
     ["ios status", "ios doctor", "ios member", "ios history", "ios diff", "ios watch", "/v3/", "curl -i", "ios backup"];
 /// In commands, these paths are replaced by paths inside the terminal's temporary directory.
 const SYSTEM_DIRECTORIES: [&str; 3] = ["/var/lib", "/var/backups/ios", "/usr/local/bin"];
@@ -99,19 +99,21 @@ impl Terminal {
         });
         let input = self.shell.0.stdin.as_mut().unwrap();
         writeln!(input, "{{ {command}\n}} </dev/null >{} 2>&1; echo $? >{}", output.display(), code.display()).unwrap();
-        eventually_within(COMMAND_TIMEOUT, &format!("`{command}` ends"), || text_of(&code).ends_with('\n'));
-        (text_of(&code).trim().parse().unwrap(), output)
+        eventually_within(COMMAND_TIMEOUT, &format!("`{command}` ends"), || {
+            read_without_retry_notices(&code).ends_with('\n')
+        });
+        (read_without_retry_notices(&code).trim().parse().unwrap(), output)
     }
 
     /// Runs a command that must succeed, and returns its standard output and error.
     pub fn run(&mut self, command: &str) -> String {
         let (code, output) = self.execute(command);
-        assert_eq!(code, 0, "{command}\n{}", text_of(&output));
-        text_of(&output)
+        assert_eq!(code, 0, "{command}\n{}", read_without_retry_notices(&output));
+        read_without_retry_notices(&output)
     }
 
     /// Repeats a command until it succeeds.
-    pub fn wait_for(&mut self, command: &str) {
+    pub fn retry_until_success(&mut self, command: &str) {
         eventually_within(COMMAND_TIMEOUT, command, || self.execute(command).0 == 0);
     }
 
@@ -120,7 +122,9 @@ impl Terminal {
         let command = command.split(" # ").next().unwrap().trim_end_matches([' ', '&']);
         let (_, output) = self.execute(&format!("{command} &"));
         if command.starts_with("ios dev") {
-            eventually_within(COMMAND_TIMEOUT, "`ios dev` is ready", || text_of(&output).contains("ready:"));
+            eventually_within(COMMAND_TIMEOUT, "`ios dev` is ready", || {
+                read_without_retry_notices(&output).contains("ready:")
+            });
         }
         output
     }
@@ -134,13 +138,13 @@ impl Terminal {
     pub fn elect_n0(&mut self) {
         // The transfer fails if n0 leads already.
         self.run("ios health --wait");
-        self.wait_for("ios transfer --to 0; ios status | grep '^n0 .* leader'");
+        self.retry_until_success("ios transfer --to 0; ios status | grep '^n0 .* leader'");
         self.run("ios health --wait");
     }
 
     /// Types a code block. A block that begins with `$ ` is a transcript: each command must print the lines that follow
     /// it. In any other block, each command must succeed.
-    pub fn follow(&mut self, block: &str) {
+    pub fn type_block(&mut self, block: &str) {
         let block = block.replace("\\\n", " ");
         let Some(transcript) = block.strip_prefix("$ ") else {
             let mut lines = block.lines();
@@ -174,14 +178,16 @@ impl Terminal {
     /// background. In that case `server_output` is the file with its output.
     fn expect(&mut self, command: &str, expected: &str, server_output: Option<&Path>) {
         let started = Instant::now();
-        let is_repeatable = server_output.is_some() || READS.iter().any(|read| command.starts_with(read));
-        let varies = VARYING.iter().any(|part| command.contains(part));
+        let is_repeatable = server_output.is_some() || READ_ONLY_COMMANDS.iter().any(|read| command.starts_with(read));
+        let varies = COMMANDS_WITH_VARYING_OUTPUT.iter().any(|part| command.contains(part));
         loop {
             let (code, output) = server_output.map_or_else(|| self.execute(command), |output| (0, output.to_owned()));
-            let printed = text_of(&output);
-            let shown = allow_for_load(expected, &printed);
+            let printed = read_without_retry_notices(&output);
+            let shown = expected_output_under_load(expected, &printed);
             // A command may fail only if the page shows its output, because then the failure is intended.
-            if matches(&words(&shown, varies), &words(&printed, varies)) && (code == 0 || !expected.is_empty()) {
+            if output_matches(&words_by_line(&shown, varies), &words_by_line(&printed, varies))
+                && (code == 0 || !expected.is_empty())
+            {
                 return;
             }
             let may_retry = is_repeatable && started.elapsed() < COMMAND_TIMEOUT;
@@ -207,7 +213,7 @@ impl Drop for Terminal {
 }
 
 /// The text of a file, without the retry notices that `ios lock` and `ios register` print on a busy machine.
-fn text_of(path: &Path) -> String {
+fn read_without_retry_notices(path: &Path) -> String {
     let is_retry = |line: &str| line.contains("trying again") || line.ends_with(" is registered again\n");
     let bytes = fs::read(path).unwrap_or_default();
     String::from_utf8_lossy(&bytes).split_inclusive('\n').filter(|line| !is_retry(line)).collect()
@@ -215,13 +221,13 @@ fn text_of(path: &Path) -> String {
 
 fn is_server(command: &str) -> bool {
     let ends_by_itself = command.contains("ios dev") && (command.contains(" fault ") || command.contains(" -- "));
-    command.ends_with(" &") || !ends_by_itself && SERVERS.iter().any(|part| command.contains(part))
+    command.ends_with(" &") || !ends_by_itself && SERVER_COMMANDS.iter().any(|part| command.contains(part))
 }
 
 /// Returns the expected output, which is normally `page`. But under the load of other tests, `ios doctor` may report
 /// extra diagnostics. If `printed` has such a diagnostic, the result allows further diagnostics and a different summary
 /// line.
-fn allow_for_load(page: &str, printed: &str) -> String {
+fn expected_output_under_load(page: &str, printed: &str) -> String {
     if !LOAD_DIAGNOSTICS.iter().any(|diagnostic| printed.contains(diagnostic)) {
         return page.to_owned();
     }
@@ -232,7 +238,7 @@ fn allow_for_load(page: &str, printed: &str) -> String {
 
 /// The words of each line. With `numbers_vary`, every word that contains a digit becomes "0", and double quotes also
 /// separate words, so that the values in JSON are masked one by one.
-fn words(text: &str, numbers_vary: bool) -> Vec<Vec<&str>> {
+fn words_by_line(text: &str, numbers_vary: bool) -> Vec<Vec<&str>> {
     let parts = |line| str::split(line, |letter: char| letter.is_whitespace() || (numbers_vary && letter == '"'));
     // The id of a data directory has eight hexadecimal digits, which can all be letters.
     let is_id = |word: &str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -244,22 +250,26 @@ fn words(text: &str, numbers_vary: bool) -> Vec<Vec<&str>> {
 }
 
 /// Whether the lines are the same. The line `...` on a page stands for any number of lines.
-fn matches(page: &[Vec<&str>], printed: &[Vec<&str>]) -> bool {
+fn output_matches(page: &[Vec<&str>], printed: &[Vec<&str>]) -> bool {
     match page.split_first() {
         None => printed.is_empty(),
-        Some((line, rest)) if line[..] == ["..."] => (0..=printed.len()).any(|skip| matches(rest, &printed[skip..])),
-        Some((line, rest)) => printed.first() == Some(line) && matches(rest, &printed[1..]),
+        Some((line, rest)) if line[..] == ["..."] => {
+            (0..=printed.len()).any(|skip| output_matches(rest, &printed[skip..]))
+        }
+        Some((line, rest)) => printed.first() == Some(line) && output_matches(rest, &printed[1..]),
     }
 }
 
 #[test]
 fn output_must_match_the_page() {
-    let fits = |page, printed, varies| matches(&words(page, varies), &words(printed, varies));
+    let fits = |page, printed, varies| output_matches(&words_by_line(page, varies), &words_by_line(printed, varies));
     assert!(fits("a\n...\nd 1", "a\nb\nc\nd  1\n", false) && fits("took 1ms", "took 25ms", true));
     assert!(fits("disk 91e2f6b3 or 0c55d1aa,", "disk dbdeacee or fbeedbac,", true));
     assert!(!fits("took 1ms", "took 25ms", false) && !fits("took 1ms", "took long", true));
     let busy = "its disk is slow\nn2 is down\n2 problems";
-    let fits_busy = |page| matches(&words(&allow_for_load(page, busy), false), &words(busy, false));
+    let fits_busy = |page| {
+        output_matches(&words_by_line(&expected_output_under_load(page, busy), false), &words_by_line(busy, false))
+    };
     assert!(fits_busy("no problems") && fits_busy("n2 is down\n1 problem") && !fits_busy("n1 is down\n1 problem"));
     assert!(!fits("a", "a\nb", false) && !fits("a\nb", "a", false) && !fits("...\nb", "a\nc", false));
 }
@@ -267,5 +277,5 @@ fn output_must_match_the_page() {
 #[test]
 #[should_panic(expected = "exits with 1")]
 fn a_silent_failure_in_a_transcript_fails_the_test() {
-    Terminal::open(&Network::enter()).follow("$ echo a\na\n$ false\n");
+    Terminal::open(&Network::enter()).type_block("$ echo a\na\n$ false\n");
 }

@@ -49,12 +49,12 @@ pub enum Survival {
 }
 
 /// A directory tree. Maps each relative path to the file's content, or to `None` for a directory.
-pub type Image = BTreeMap<PathBuf, Option<Vec<u8>>>;
+pub type DirectoryImage = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
 /// One state of the file system.
 #[derive(Clone, Default)]
 pub struct FileSystem {
-    names: BTreeMap<Inode, BTreeMap<OsString, Inode>>,
+    directory_entries: BTreeMap<Inode, BTreeMap<OsString, Inode>>,
     contents: BTreeMap<Inode, Vec<u8>>,
     directories: BTreeSet<Inode>,
     files: BTreeSet<Inode>,
@@ -65,11 +65,11 @@ impl FileSystem {
         match (effect, survival) {
             (_, Survival::Lost) => {}
             (Effect::Link { name, target, old }, _) => {
-                let names = self.names.entry(inode).or_default();
+                let names = self.directory_entries.entry(inode).or_default();
                 names.retain(|existing, _| Some(existing) != old.as_ref());
                 names.insert(name.clone(), *target);
             }
-            (Effect::Unlink(name), _) => _ = self.names.entry(inode).or_default().remove(name),
+            (Effect::Unlink(name), _) => _ = self.directory_entries.entry(inode).or_default().remove(name),
             (Effect::CreateDirectory, _) => _ = self.directories.insert(inode),
             (Effect::CreateFile, _) => _ = self.files.insert(inode),
             (Effect::SetLength(length), _) => self.content(inode, *length).truncate(*length),
@@ -102,15 +102,15 @@ impl FileSystem {
 
     /// The inode at a relative path.
     pub fn lookup(&self, path: &Path) -> Option<Inode> {
-        path.iter().try_fold(ROOT, |directory, name| self.names.get(&directory)?.get(name).copied())
+        path.iter().try_fold(ROOT, |directory, name| self.directory_entries.get(&directory)?.get(name).copied())
     }
 
     /// Everything that can be reached from the root.
-    pub fn image(&self) -> Image {
-        let mut image = Image::new();
+    pub fn image(&self) -> DirectoryImage {
+        let mut image = DirectoryImage::new();
         let mut directories = vec![(PathBuf::new(), ROOT)];
         while let Some((path, directory)) = directories.pop() {
-            for (name, inode) in self.names.get(&directory).into_iter().flatten() {
+            for (name, inode) in self.directory_entries.get(&directory).into_iter().flatten() {
                 if self.directories.contains(inode) {
                     image.insert(path.join(name), None);
                     directories.push((path.join(name), *inode));
@@ -124,7 +124,7 @@ impl FileSystem {
 }
 
 /// Replaces the content of the real directory `root`.
-pub fn write_image(root: &Path, image: &Image) {
+pub fn write_image(root: &Path, image: &DirectoryImage) {
     fs::remove_dir_all(root).unwrap();
     fs::create_dir(root).unwrap();
     for (path, content) in image {
@@ -136,8 +136,8 @@ pub fn write_image(root: &Path, image: &Image) {
 }
 
 /// The content of the real directory `root`.
-pub fn read_image(root: &Path) -> Image {
-    let mut image = Image::new();
+pub fn read_image(root: &Path) -> DirectoryImage {
+    let mut image = DirectoryImage::new();
     let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {

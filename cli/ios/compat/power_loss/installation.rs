@@ -5,15 +5,15 @@
 //! state of each [`outline`].
 
 use super::{
-    DATA, DONE, Machine, SMALL_FILES, assert_safe, assert_safe_with_kills,
-    file_system::{Image, read_image, write_image},
-    genesis, is_blank, open, put,
-    recording::{Recording, Running},
+    COMMAND_SUCCEEDED, DATA_DIRECTORY, Machine, SMALL_JOURNAL_SETTINGS, assert_safe, assert_safe_with_kills,
+    file_system::{DirectoryImage, read_image, write_image},
+    genesis, is_blank, open_data_directory, put,
+    recording::{RecordedProcess, Recording},
     require, require_keys, value_of, verify_writes,
 };
 use crate::fixture::{Cluster, IOS, Process, assert_success, clean_environment, eventually};
 use iosdb_core::journal::identity_of;
-use iosdb_server::{Directory, Found};
+use iosdb_server::{Directory, DirectoryState};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ use std::{
 
 /// Reduces a directory tree to what determines the behavior of the next start: the file names, and the decoded identity
 /// files. It leaves out the files of the journal, and everything in an unfinished `ios.tmp` except for the identity.
-fn outline(image: &Image) -> Vec<String> {
+fn startup_fingerprint(image: &DirectoryImage) -> Vec<String> {
     let describe = |(path, content): (&std::path::PathBuf, &Option<Vec<u8>>)| match content {
         Some(bytes) if path.ends_with("identity") => Some(format!("{path:?} {:?}", identity_of(bytes))),
         _ if path.parent()?.iter().any(|name| name == "ios.tmp" || name == "log") => None,
@@ -34,12 +34,12 @@ fn outline(image: &Image) -> Vec<String> {
 }
 
 /// Verifies every state, and returns the last one of each outline.
-fn verify_states(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<Image> {
+fn verify_states(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<DirectoryImage> {
     let mut distinct = BTreeMap::new();
     let mut count = 0;
     assert_safe(recording, |root, facts| {
         let image = read_image(root);
-        distinct.insert(outline(&image), image);
+        distinct.insert(startup_fingerprint(&image), image);
         count += 1;
         verify(root, facts)
     });
@@ -50,7 +50,7 @@ fn verify_states(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Resul
 impl Machine {
     /// Writes `image` to the recorded directory, and starts a member on it. The log goes to `n0.log`, which a failing
     /// test prints.
-    fn start_on(&self, image: &Image, command: &mut Command) -> Process {
+    fn start_on(&self, image: &DirectoryImage, command: &mut Command) -> Process {
         write_image(&self.root, image);
         let log = fs::File::options().create(true).append(true).open(self.root.with_file_name("n0.log"));
         Process::start(command.stdin(Stdio::piped()).stderr(log.unwrap()))
@@ -69,9 +69,9 @@ impl Machine {
 
 #[test]
 fn a_first_start_can_be_repeated_after_a_power_loss() {
-    let (machine, mut recording) = Machine::new(SMALL_FILES);
+    let (machine, mut recording) = Machine::new(SMALL_JOURNAL_SETTINGS);
     let mut serve = machine.command(&["serve", "--init", "--until-eof"]);
-    let mut member = Running::start(&serve);
+    let mut member = RecordedProcess::start(&serve);
     put(&mut machine.client(), "a", &value_of("a"));
     member.acknowledge("a");
     recording.finish(member);
@@ -88,7 +88,7 @@ fn a_first_start_can_be_repeated_after_a_power_loss() {
 
 #[test]
 fn a_join_can_be_repeated_after_a_power_loss() {
-    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    let (mut machine, mut recording) = Machine::new(SMALL_JOURNAL_SETTINGS);
     machine.cluster.start_member(0);
     put(&mut machine.client(), "a", &value_of("a"));
     let id = machine.cluster.add_machine();
@@ -97,13 +97,15 @@ fn a_join_can_be_repeated_after_a_power_loss() {
     let await_data = |cluster: &Cluster| {
         eventually("the member has the data", || cluster.status(id).is_some_and(|status| status.revision.0 == 2));
     };
-    let member = Running::start(&join);
+    let member = RecordedProcess::start(&join);
     await_data(&machine.cluster);
     recording.finish(member);
     machine.cluster.kill(0);
     // Each attempt needs a cluster that has not added the member yet.
     let single_member_image = read_image(&machine.cluster.data(0));
-    for image in verify_states(&recording, |root, _| if is_blank(root) { Ok(()) } else { open(root).map(drop) }) {
+    for image in
+        verify_states(&recording, |root, _| if is_blank(root) { Ok(()) } else { open_data_directory(root).map(drop) })
+    {
         write_image(&machine.cluster.data(0), &single_member_image);
         machine.cluster.start_member(0);
         let _member = machine.start_on(&image, &mut join);
@@ -116,16 +118,16 @@ fn a_join_can_be_repeated_after_a_power_loss() {
 
 #[test]
 fn a_restore_can_be_repeated_after_a_power_loss() {
-    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    let (mut machine, mut recording) = Machine::new(SMALL_JOURNAL_SETTINGS);
     let backup = machine.backup();
     let mut restore = machine.command(&["restore", &backup]);
     let verify = |root: &Path, facts: &[&str]| match facts.is_empty() && is_blank(root) {
         true => Ok(()),
         false => require_keys(root, &genesis(), &["a"]),
     };
-    assert_safe_with_kills(recording.clone(), |recording| recording.run(&restore, DONE), verify);
-    write_image(&machine.root, &Image::new());
-    recording.run(&restore, DONE);
+    assert_safe_with_kills(recording.clone(), |recording| recording.run(&restore, COMMAND_SUCCEEDED), verify);
+    write_image(&machine.root, &DirectoryImage::new());
+    recording.run(&restore, COMMAND_SUCCEEDED);
     for image in verify_states(&recording, verify) {
         write_image(&machine.root, &image);
         assert_success(&restore.output().unwrap());
@@ -135,22 +137,23 @@ fn a_restore_can_be_repeated_after_a_power_loss() {
 
 #[test]
 fn a_restore_for_ios_etcd_can_be_repeated_after_a_power_loss() {
-    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    let (mut machine, mut recording) = Machine::new(SMALL_JOURNAL_SETTINGS);
     let backup = machine.backup();
-    let data = machine.root.join(DATA);
+    let data = machine.root.join(DATA_DIRECTORY);
     let mut restore = machine.command(&["restore", &backup, "--for-etcd"]);
-    recording.run(&restore, DONE);
+    recording.run(&restore, COMMAND_SUCCEEDED);
     let staged = read_image(&machine.root);
     let complete = fs::read(Directory::backup_path(&data)).unwrap();
-    let has_backup =
-        |root: &Path| fs::read(Directory::backup_path(&root.join(DATA))).is_ok_and(|content| content == complete);
+    let has_backup = |root: &Path| {
+        fs::read(Directory::backup_path(&root.join(DATA_DIRECTORY))).is_ok_and(|content| content == complete)
+    };
     let is_unstaged = |root: &Path, facts: &[&str]| facts.is_empty() && is_blank(root);
     for image in
         verify_states(&recording, |root, facts| require(has_backup(root) || is_unstaged(root, facts), "no backup"))
     {
         write_image(&machine.root, &image);
         assert_success(&restore.output().unwrap());
-        assert_eq!(Directory::inspect(&data).unwrap(), Found::Backup);
+        assert_eq!(Directory::inspect(&data).unwrap(), DirectoryState::Backup);
     }
 
     write_image(&machine.root, &staged);
@@ -164,14 +167,14 @@ fn a_restore_for_ios_etcd_can_be_repeated_after_a_power_loss() {
     etcd.args(["listen", "advertise"].map(|flag| format!("--{flag}-client-urls=http://{client}")));
     etcd.args(["listen", "initial-advertise"].map(|flag| format!("--{flag}-peer-urls=http://{peer}")));
     let assert_serves = || assert_eq!(machine.cluster.ios(&["get", "a"]).trim_end().as_bytes(), value_of("a"));
-    let member = Running::start(&etcd);
+    let member = RecordedProcess::start(&etcd);
     assert_serves();
     let pid = fs::read_to_string(data.join("member/LOCK")).unwrap().trim().parse().unwrap();
     kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
     recording.finish(member);
     let configuration = Directory::open(&data).unwrap().genesis(&genesis());
-    for image in verify_states(&recording, |root, _| match Directory::inspect(&root.join(DATA)) {
-        Ok(Found::Backup) => require(has_backup(root), "the backup is torn"),
+    for image in verify_states(&recording, |root, _| match Directory::inspect(&root.join(DATA_DIRECTORY)) {
+        Ok(DirectoryState::Backup) => require(has_backup(root), "the backup is torn"),
         _ => require_keys(root, &configuration, &["a"]),
     }) {
         let _member = machine.start_on(&image, &mut etcd);
@@ -183,7 +186,7 @@ fn a_restore_for_ios_etcd_can_be_repeated_after_a_power_loss() {
 /// check, this moves the old directory back into place, which undoes the takeover.
 fn require_taken_over(root: &Path) -> Result<(), String> {
     require_keys(root, &genesis(), &["a0"])?;
-    let disk = Directory::disk_path(&root.join(DATA));
+    let disk = Directory::disk_path(&root.join(DATA_DIRECTORY));
     fs::remove_dir_all(&disk).and_then(|()| fs::rename(disk.with_extension("old.1"), &disk)).unwrap();
     let started = require_keys(root, &genesis(), &[]);
     require(started.is_err_and(|error| error.contains("the data directory is sealed")), "both disks can vote")
@@ -191,17 +194,18 @@ fn require_taken_over(root: &Path) -> Result<(), String> {
 
 #[test]
 fn a_takeover_can_be_repeated_after_a_power_loss() {
-    let (mut machine, mut recording) = Machine::with_cluster(Cluster::prepare(2, SMALL_FILES));
+    let (mut machine, mut recording) = Machine::with_cluster(Cluster::prepare(2, SMALL_JOURNAL_SETTINGS));
     machine.cluster.start_member(1);
-    let member = Running::start(&machine.command(&["serve", "--init", "--until-eof", "--id", "0"]));
+    let member = RecordedProcess::start(&machine.command(&["serve", "--init", "--until-eof", "--id", "0"]));
     put(&mut machine.client(), "a0", &value_of("a0"));
     machine.cluster.kill(1);
     recording.finish(member);
     recording.skip_crash_points();
-    let takeover = |root: &Path| machine.cluster.command(&["recover", "takeover", root.join(DATA).to_str().unwrap()]);
-    recording.run(&takeover(&machine.root), DONE);
+    let takeover =
+        |root: &Path| machine.cluster.command(&["recover", "takeover", root.join(DATA_DIRECTORY).to_str().unwrap()]);
+    recording.run(&takeover(&machine.root), COMMAND_SUCCEEDED);
     let images = verify_states(&recording, |root, facts| {
-        let is_committed = !open(root)?.metadata().ancestry.ancestors.is_empty();
+        let is_committed = !open_data_directory(root)?.metadata().ancestry.ancestors.is_empty();
         if is_committed { require_taken_over(root) } else { require(facts.is_empty(), "the takeover is lost") }
     });
     // Each command waits some seconds for the lost member, so the commands run in parallel. The test occupies the peer

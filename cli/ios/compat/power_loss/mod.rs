@@ -20,7 +20,7 @@ use iosdb_core::{
 };
 use iosdb_server::Directory;
 use iosdb_store::{Operation, Store, encode};
-use recording::{Recording, Running};
+use recording::{RecordedProcess, Recording};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -29,12 +29,13 @@ use std::{
 
 const N0: NodeId = NodeId(0);
 /// The data directory. At first neither it nor its two ancestors exist.
-const DATA: &str = "var/lib/ios";
+const DATA_DIRECTORY: &str = "var/lib/ios";
 /// With these settings, even a few writes fill a segment and cause a snapshot. Files get created, reused and removed.
-const SMALL_FILES: &str = "node.snapshot_interval = 10\njournal.segment_records = 8\njournal.segment_bytes = 20480\n";
+const SMALL_JOURNAL_SETTINGS: &str =
+    "node.snapshot_interval = 10\njournal.segment_records = 8\njournal.segment_bytes = 20480\n";
 /// The fact that a command has exited successfully. In these tests, a *fact* is something that the user was told, and
 /// that must therefore survive a power loss.
-const DONE: Option<&str> = Some("done");
+const COMMAND_SUCCEEDED: Option<&str> = Some("done");
 
 /// A cluster, by default of one member, and a directory `root`. The test records all changes to the files below `root`.
 struct Machine {
@@ -64,12 +65,12 @@ impl Machine {
     /// An `ios` command that works on the recorded data directory.
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.cluster.command(arguments);
-        command.arg("--data").arg(self.root.join(DATA));
+        command.arg("--data").arg(self.root.join(DATA_DIRECTORY));
         command
     }
 
-    fn start(&self) -> Running {
-        let member = Running::start(&self.command(&["serve", "--until-eof"]));
+    fn start(&self) -> RecordedProcess {
+        let member = RecordedProcess::start(&self.command(&["serve", "--until-eof"]));
         eventually("the member leads", || self.cluster.status(0).is_some_and(|status| status.leader.is_some()));
         member
     }
@@ -118,16 +119,16 @@ fn require(condition: bool, error: &str) -> Result<(), String> {
 
 /// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. A torn copy in the identity file is
 /// tolerated, because the next start rewrites it.
-fn open(root: &Path) -> Result<Directory, String> {
-    let mut problems = iosdb::problems(&root.join(DATA)).map_err(|error| error.message)?;
+fn open_data_directory(root: &Path) -> Result<Directory, String> {
+    let mut problems = iosdb::find_problems(&root.join(DATA_DIRECTORY)).map_err(|error| error.message)?;
     problems.retain(|problem| !problem.starts_with("identity: copies"));
     require(problems.is_empty(), &problems.join("; "))?;
-    Directory::open(&root.join(DATA)).map_err(|error| error.to_string())
+    Directory::open(&root.join(DATA_DIRECTORY)).map_err(|error| error.to_string())
 }
 
 /// Starts a node with the files below `root`, lets it recover, and checks that it has these keys.
 fn require_keys(root: &Path, configured: &Configuration, keys: &[&str]) -> Result<(), String> {
-    let mut directory = open(root)?;
+    let mut directory = open_data_directory(root)?;
     let mut options = Options::default();
     options.journal.segment_bytes = 1 << 16;
     options.journal.segment_records = 64;
@@ -153,7 +154,7 @@ fn verify_writes(root: &Path, keys: &[&str]) -> Result<(), String> {
 }
 
 fn is_blank(root: &Path) -> bool {
-    Directory::is_blank(&root.join(DATA)).unwrap()
+    Directory::is_blank(&root.join(DATA_DIRECTORY)).unwrap()
 }
 
 #[track_caller]
@@ -171,7 +172,7 @@ fn assert_safe_with_kills(
 ) {
     run(&mut recording);
     assert_safe(&recording, &verify);
-    for mut killed in recording.kills() {
+    for mut killed in recording.killed_at_each_crash_point() {
         run(&mut killed);
         assert_safe(&killed, &verify);
     }
@@ -179,7 +180,7 @@ fn assert_safe_with_kills(
 
 #[test]
 fn acknowledged_writes_survive_a_power_loss() {
-    let (machine, mut recording) = Machine::formatted(SMALL_FILES);
+    let (machine, mut recording) = Machine::formatted(SMALL_JOURNAL_SETTINGS);
     machine.serve(&mut recording, "a", 36);
     machine.serve(&mut recording, "b", 4);
     assert_safe(&recording, verify_writes);
@@ -188,7 +189,8 @@ fn acknowledged_writes_survive_a_power_loss() {
 
 #[test]
 fn a_member_without_syncs_loses_data_and_reports_completion_too_early() {
-    let (machine, mut recording) = Machine::formatted(&format!("{SMALL_FILES}unsafe.persistence = \"none\"\n"));
+    let (machine, mut recording) =
+        Machine::formatted(&format!("{SMALL_JOURNAL_SETTINGS}unsafe.persistence = \"none\"\n"));
     machine.serve(&mut recording, "a", 1);
     let violations = recording.violations(verify_writes);
     assert!(violations[0].starts_with("after a power loss") && violations[1].starts_with("completion before the sync"));
@@ -196,46 +198,50 @@ fn a_member_without_syncs_loses_data_and_reports_completion_too_early() {
 
 #[test]
 fn acknowledged_writes_survive_after_a_kill_during_the_first_start() {
-    let (machine, recording) = Machine::formatted(SMALL_FILES);
+    let (machine, recording) = Machine::formatted(SMALL_JOURNAL_SETTINGS);
     assert_safe_with_kills(recording, |recording| machine.serve(recording, "a", 1), verify_writes);
 }
 
 #[test]
 fn init_is_durable_or_can_be_repeated() {
-    let (machine, recording) = Machine::new(SMALL_FILES);
+    let (machine, recording) = Machine::new(SMALL_JOURNAL_SETTINGS);
     let verify = |root: &Path, facts: &[&str]| {
         if facts.is_empty() && is_blank(root) {
-            iosdb_server::format(&root.join(DATA), N0, &genesis()).map_err(|error| error.to_string())?;
+            iosdb_server::format(&root.join(DATA_DIRECTORY), N0, &genesis()).map_err(|error| error.to_string())?;
         }
         require_keys(root, &genesis(), &[])
     };
-    assert_safe_with_kills(recording, |recording| recording.run(&machine.command(&["init"]), DONE), verify);
+    assert_safe_with_kills(
+        recording,
+        |recording| recording.run(&machine.command(&["init"]), COMMAND_SUCCEEDED),
+        verify,
+    );
 }
 
 /// `ios recover seal` marks a data directory so that no member starts from it again.
 #[test]
 fn a_sealed_member_keeps_its_data_and_never_starts_again() {
-    let (machine, mut recording) = Machine::formatted(SMALL_FILES);
+    let (machine, mut recording) = Machine::formatted(SMALL_JOURNAL_SETTINGS);
     machine.serve(&mut recording, "a", 1);
     recording.skip_crash_points();
-    let seal = machine.cluster.command(&["recover", "seal", machine.root.join(DATA).to_str().unwrap()]);
+    let seal = machine.cluster.command(&["recover", "seal", machine.root.join(DATA_DIRECTORY).to_str().unwrap()]);
     let verify = |root: &Path, facts: &[&str]| match require_keys(root, &genesis(), &["a0"]) {
         Ok(()) => require(facts == ["a0"], "the seal is lost"),
         Err(error) => require(error.contains("the data directory is sealed"), &error),
     };
-    assert_safe_with_kills(recording, |recording| recording.run(&seal, DONE), verify);
+    assert_safe_with_kills(recording, |recording| recording.run(&seal, COMMAND_SUCCEEDED), verify);
 }
 
 #[test]
 fn a_backup_replaces_the_old_backup_atomically() {
-    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    let (mut machine, mut recording) = Machine::new(SMALL_JOURNAL_SETTINGS);
     machine.cluster.start_member(0);
     let mut client = machine.client();
     let file = machine.root.join("backup");
     let mut versions = vec![None];
     for key in ["a", "b"] {
         put(&mut client, key, &value_of(key));
-        recording.run(&machine.cluster.command(&["backup", file.to_str().unwrap()]), DONE);
+        recording.run(&machine.cluster.command(&["backup", file.to_str().unwrap()]), COMMAND_SUCCEEDED);
         versions.push(Some(fs::read(&file).unwrap()));
     }
     assert_safe(&recording, |root, facts| {
@@ -245,10 +251,11 @@ fn a_backup_replaces_the_old_backup_atomically() {
 
 #[test]
 fn the_first_backup_in_a_new_directory_is_durable() {
-    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    let (mut machine, mut recording) = Machine::new(SMALL_JOURNAL_SETTINGS);
     machine.cluster.start_member(0);
     put(&mut machine.client(), "a", &value_of("a"));
-    recording.run(&machine.cluster.command(&["backup", &format!("{}/backups/", machine.root.display())]), DONE);
+    recording
+        .run(&machine.cluster.command(&["backup", &format!("{}/backups/", machine.root.display())]), COMMAND_SUCCEEDED);
     let complete = read_image(&machine.root);
     assert_safe(&recording, |root, facts| {
         require(facts.is_empty() || read_image(root) == complete, "the backup is lost")
@@ -274,23 +281,24 @@ fn certificates_and_their_revocation_are_durable() {
 
 #[test]
 fn a_new_member_keeps_its_genesis_and_is_joining_until_it_votes() {
-    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    let (mut machine, mut recording) = Machine::new(SMALL_JOURNAL_SETTINGS);
     machine.cluster.start_member(0);
     machine.cluster.leader();
     let id = machine.cluster.add_machine();
     let leader = machine.cluster.client_address(0).to_string();
-    let mut member = Running::start(&machine.command(&["serve", "--until-eof", "--id", "1", "--join", &leader]));
+    let mut member =
+        RecordedProcess::start(&machine.command(&["serve", "--until-eof", "--id", "1", "--join", &leader]));
     eventually("the member has joined", || machine.cluster.status(id).is_some_and(|status| status.leader.is_some()));
     member.acknowledge("the new member may become a voter");
     machine.cluster.ios(&["member", "add", "1", "--force"]);
-    eventually("the new member votes", || !Directory::is_joining(&machine.root.join(DATA)));
+    eventually("the new member votes", || !Directory::is_joining(&machine.root.join(DATA_DIRECTORY)));
     recording.finish(member);
     assert_safe(&recording, |root, facts| {
         if facts.is_empty() && is_blank(root) {
             return Ok(());
         }
-        require(open(root)?.genesis(&edited_configuration()) == genesis(), "the genesis is lost")?;
-        require(!facts.is_empty() || Directory::is_joining(&root.join(DATA)), "it votes too early")
+        require(open_data_directory(root)?.genesis(&edited_configuration()) == genesis(), "the genesis is lost")?;
+        require(!facts.is_empty() || Directory::is_joining(&root.join(DATA_DIRECTORY)), "it votes too early")
     });
 }
 
@@ -317,10 +325,10 @@ fn new_segments_and_backups_are_synced_in_chunks() {
 /// Only a sync waits for the device. Without syncs, an idle member would not notice that its disk hangs.
 #[test]
 fn an_idle_member_syncs_its_directory() {
-    let (machine, mut recording) = Machine::formatted(SMALL_FILES);
+    let (machine, mut recording) = Machine::formatted(SMALL_JOURNAL_SETTINGS);
     let member = machine.start();
-    let data = Directory::disk_path(&machine.root.join(DATA));
-    let syncs_at_start = member.syncs_of(&data);
-    eventually("the member syncs its directory again", || member.syncs_of(&data) > syncs_at_start);
+    let data = Directory::disk_path(&machine.root.join(DATA_DIRECTORY));
+    let syncs_at_start = member.sync_count(&data);
+    eventually("the member syncs its directory again", || member.sync_count(&data) > syncs_at_start);
     recording.finish(member);
 }

@@ -4,7 +4,7 @@
 
 use super::{
     file_system::{Effect, FileSystem, Inode, Survival, read_image, write_image},
-    strace::{self, Call},
+    strace::{self, SystemCall},
 };
 use crate::fixture::Process;
 use rand::Rng;
@@ -18,7 +18,7 @@ use std::{
 use tempfile::NamedTempFile;
 
 /// These files only inform operators and are never synced, so the model leaves them out.
-const UNSYNCED: [&str; 2] = ["LOCK", "events"];
+const NEVER_SYNCED_FILES: [&str; 2] = ["LOCK", "events"];
 /// How many random states are tried at each crash point. In such a state, each unsynced change is lost or torn.
 const RANDOM_STATES: usize = 2;
 
@@ -56,17 +56,17 @@ pub struct Recording {
 }
 
 /// A process that is being recorded.
-pub struct Running {
+pub struct RecordedProcess {
     process: Process,
     trace: NamedTempFile,
     log: NamedTempFile,
     acknowledgements: Vec<(usize, String)>,
 }
 
-impl Running {
+impl RecordedProcess {
     pub fn start(command: &Command) -> Self {
         let [trace, log] = [(); 2].map(|()| NamedTempFile::new().unwrap());
-        let mut strace = strace::traced(command, trace.path());
+        let mut strace = strace::traced_command(command, trace.path());
         let process = Process::start(strace.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log.reopen().unwrap()));
         Self { process, trace, log, acknowledgements: Vec::new() }
     }
@@ -81,7 +81,7 @@ impl Running {
     }
 
     /// How often the process has synced this directory so far.
-    pub fn syncs_of(&self, path: &Path) -> usize {
+    pub fn sync_count(&self, path: &Path) -> usize {
         let trace = fs::read_to_string(self.trace.path()).unwrap();
         let calls = strace::parse(&trace[..trace.rfind('\n').unwrap_or(0)], 0);
         calls.iter().filter(|call| call.name == "fsync" && call.descriptor().1 == path).count()
@@ -99,12 +99,12 @@ impl Recording {
 
     /// Records a command that must succeed. When it exits, `fact` counts as acknowledged.
     pub fn run(&mut self, command: &Command, fact: Option<&str>) {
-        self.finish(Running::start(command));
+        self.finish(RecordedProcess::start(command));
         self.acknowledgements.extend(fact.map(|fact| (self.end, fact.to_owned())));
     }
 
     /// Closes the standard input of a process, waits for its successful exit, and records its system calls.
-    pub fn finish(&mut self, mut running: Running) {
+    pub fn finish(&mut self, mut running: RecordedProcess) {
         drop(running.process.0.stdin.take());
         assert_eq!(running.process.wait_for_exit().0, Some(0), "{}", running.log());
         let trace = fs::read_to_string(running.trace.path()).unwrap();
@@ -113,27 +113,27 @@ impl Recording {
             .extend(running.acknowledgements.into_iter().map(|(position, fact)| (self.end + position, fact)));
         self.end += trace.len();
         let mut real = read_image(&self.root);
-        real.retain(|path, _| !UNSYNCED.iter().any(|name| path.ends_with(name)));
+        real.retain(|path, _| !NEVER_SYNCED_FILES.iter().any(|name| path.ends_with(name)));
         assert!(real == self.page_cache.image(), "a system call that the model does not know has changed the files");
     }
 
-    fn add(&mut self, call: &Call) {
+    fn add(&mut self, call: &SystemCall) {
         match &call.name[..] {
             "exit" | "exit_group" => self.check_completion(call.thread),
             "write" if call.descriptor().1 == Path::new("anon_inode:[eventfd]") => self.check_completion(call.thread),
             name if ["open", "mkdir", "rename", "unlink"].iter().any(|prefix| name.starts_with(prefix)) => {
-                let paths: Option<Vec<_>> = call.paths().iter().map(|path| self.relative(path)).collect();
+                let paths: Option<Vec<_>> = call.paths().iter().map(|path| self.modeled_path(path)).collect();
                 paths.inspect(|paths| self.add_call_on_paths(call, paths));
             }
-            _ => _ = self.relative(&call.descriptor().1).inspect(|path| self.add_call_on_descriptor(call, path)),
+            _ => _ = self.modeled_path(&call.descriptor().1).inspect(|path| self.add_call_on_descriptor(call, path)),
         }
     }
 
     /// The path below the root, or `None` if the model leaves this path out.
-    fn relative(&self, path: &Path) -> Option<PathBuf> {
+    fn modeled_path(&self, path: &Path) -> Option<PathBuf> {
         path.strip_prefix(&self.root)
             .ok()
-            .filter(|path| !UNSYNCED.iter().any(|name| path.ends_with(name)))
+            .filter(|path| !NEVER_SYNCED_FILES.iter().any(|name| path.ends_with(name)))
             .map(Path::to_owned)
     }
 
@@ -141,7 +141,7 @@ impl Recording {
         self.page_cache.lookup(path).unwrap_or_else(|| panic!("the model has no file {}", path.display()))
     }
 
-    fn add_call_on_paths(&mut self, call: &Call, paths: &[PathBuf]) {
+    fn add_call_on_paths(&mut self, call: &SystemCall, paths: &[PathBuf]) {
         let name = |path: &Path| path.file_name().unwrap().to_owned();
         let change_parent = |recording: &mut Self, path: &Path, effect| {
             _ = recording.push(call, path, recording.inode(path.parent().unwrap()), effect);
@@ -181,7 +181,7 @@ impl Recording {
         }
     }
 
-    fn add_call_on_descriptor(&mut self, call: &Call, path: &Path) {
+    fn add_call_on_descriptor(&mut self, call: &SystemCall, path: &Path) {
         let inode = self.inode(path);
         let offset = self.offsets.get_mut(&call.descriptor().0).expect("the process has opened the file");
         let effect = match &call.name[..] {
@@ -196,9 +196,9 @@ impl Recording {
             "lseek" => return *offset = call.result,
             "write" | "writev" => {
                 *offset += call.result;
-                Effect::Write { offset: *offset - call.result, bytes: call.data() }
+                Effect::Write { offset: *offset - call.result, bytes: call.written_bytes() }
             }
-            "pwrite64" => Effect::Write { offset: call.number_from_end(0), bytes: call.data() },
+            "pwrite64" => Effect::Write { offset: call.number_from_end(0), bytes: call.written_bytes() },
             // Preallocation changes neither length nor content.
             "fallocate" if call.has_flag("FALLOC_FL_KEEP_SIZE") => return,
             "fallocate" => Effect::Write { offset: call.number_from_end(1), bytes: vec![0; call.number_from_end(0)] },
@@ -208,7 +208,7 @@ impl Recording {
         self.push(call, path, inode, effect);
     }
 
-    fn push(&mut self, call: &Call, path: &Path, inode: Inode, effect: Effect) -> &mut Change {
+    fn push(&mut self, call: &SystemCall, path: &Path, inode: Inode, effect: Effect) -> &mut Change {
         self.page_cache.apply(inode, &effect, Survival::Kept);
         let thread = call.thread;
         let description = format!("{} {}", call.name, path.display());
@@ -256,7 +256,7 @@ impl Recording {
     /// For each crash point, the recording of a process that was killed there. The killed process's unsynced changes
     /// stay in the page cache. Each step of the iterator also writes the page cache's state to the real directory, so
     /// that the next process starts from that state.
-    pub fn kills(&self) -> impl Iterator<Item = Self> {
+    pub fn killed_at_each_crash_point(&self) -> impl Iterator<Item = Self> {
         self.crash_points().into_iter().map(|crash_point| {
             let mut killed = Self { start: crash_point, end: crash_point + 1, ..self.clone() };
             killed.changes.retain(|change| change.made_at < crash_point);
@@ -265,14 +265,14 @@ impl Recording {
                 .iter_mut()
                 .for_each(|change| _ = change.durable_at.take_if(|durable_at| *durable_at >= crash_point));
             killed.acknowledgements.retain(|(position, _)| *position <= crash_point);
-            killed.page_cache = killed.state(crash_point, &BTreeMap::new());
+            killed.page_cache = killed.state_at(crash_point, &BTreeMap::new());
             write_image(&self.root, &killed.page_cache.image());
             killed
         })
     }
 
     /// The state at a position. `survivals` gives the fate of some changes, by index. All other changes are kept.
-    fn state(&self, position: usize, survivals: &BTreeMap<usize, Survival>) -> FileSystem {
+    fn state_at(&self, position: usize, survivals: &BTreeMap<usize, Survival>) -> FileSystem {
         let mut state = FileSystem::default();
         for (index, change) in self.changes.iter().enumerate().filter(|(_, change)| change.made_at < position) {
             state.apply(change.inode, &change.effect, survivals.get(&index).copied().unwrap_or(Survival::Kept));
@@ -281,7 +281,7 @@ impl Recording {
     }
 
     /// The indexes of the changes that are made but not durable at a position.
-    fn unsynced(&self, position: usize) -> Vec<usize> {
+    fn unsynced_changes(&self, position: usize) -> Vec<usize> {
         let is_unsynced =
             |change: &Change| change.made_at < position && change.durable_at.is_none_or(|synced| synced >= position);
         (0..self.changes.len()).filter(|index| is_unsynced(&self.changes[*index])).collect()
@@ -297,11 +297,12 @@ impl Recording {
         let bad_state = self.crash_points().into_iter().find_map(|crash_point| {
             let acknowledged = self.acknowledgements.iter().filter(|(position, _)| *position <= crash_point);
             let facts: Vec<_> = acknowledged.map(|(_, fact)| &fact[..]).collect();
-            let unsynced = self.unsynced(crash_point);
+            let unsynced = self.unsynced_changes(crash_point);
             let mut seen = BTreeSet::new();
             survival_patterns(unsynced.len(), crash_point as u64).into_iter().find_map(|pattern| {
                 let survivals = unsynced.iter().copied().zip(pattern).collect();
-                let image = Some(self.state(crash_point, &survivals).image()).filter(|image| !seen.contains(image))?;
+                let image =
+                    Some(self.state_at(crash_point, &survivals).image()).filter(|image| !seen.contains(image))?;
                 write_image(directory.path(), &image);
                 seen.insert(image);
                 let error = verify(directory.path(), &facts).err()?;
@@ -334,7 +335,7 @@ impl Recording {
         };
         self.crash_points()
             .into_iter()
-            .map(|position| self.unsynced(position).into_iter().map(bytes).sum())
+            .map(|position| self.unsynced_changes(position).into_iter().map(bytes).sum())
             .max()
             .unwrap()
     }

@@ -8,14 +8,14 @@ use std::{
 };
 
 /// The calls that change or sync files, and those that end a thread. A `?` marks a call that some architectures lack.
-const CALLS: &str = "trace=openat,lseek,write,writev,pwrite64,ftruncate,fallocate,fsync,fdatasync,?mkdir,mkdirat,\
-                     ?rename,?renameat,renameat2,?unlink,unlinkat,exit,exit_group";
+const TRACED_CALLS: &str = "trace=openat,lseek,write,writev,pwrite64,ftruncate,fallocate,fsync,fdatasync,\
+                            ?mkdir,mkdirat,?rename,?renameat,renameat2,?unlink,unlinkat,exit,exit_group";
 /// Delays each `fdatasync`, and thus each group commit, by 2 ms. A reply that wrongly does not wait for its sync then
 /// arrives before the sync ends.
 const SLOW_SYNCS: &str = "inject=fdatasync:delay_enter=2000";
 
 /// A system call that has not failed.
-pub struct Call {
+pub struct SystemCall {
     pub thread: u32,
     pub name: String,
     arguments: String,
@@ -28,18 +28,18 @@ pub struct Call {
 }
 
 /// A command that runs `command` under `strace`, and writes its system calls to the file `trace`.
-pub fn traced(command: &Command, trace: &Path) -> Command {
+pub fn traced_command(command: &Command, trace: &Path) -> Command {
     let mut strace = tool("strace");
     clean_environment(&mut strace);
     // `-y` prints the path of each file descriptor, and `-xx` prints all paths and data in hexadecimal.
     strace.args(["-f", "--seccomp-bpf", "-qq", "-y", "-xx", "-s", "16777216"]);
-    strace.args(["-e", "signal=none", "-e", CALLS, "-e", SLOW_SYNCS, "-o"]).arg(trace);
+    strace.args(["-e", "signal=none", "-e", TRACED_CALLS, "-e", SLOW_SYNCS, "-o"]).arg(trace);
     strace.arg(command.get_program()).args(command.get_args());
     strace
 }
 
 /// Returns the calls in the order in which they ended. `position` is the byte position at which `trace` begins.
-pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
+pub fn parse(trace: &str, mut position: usize) -> Vec<SystemCall> {
     let mut calls = Vec::new();
     let mut unfinished = BTreeMap::new();
     for line in trace.lines() {
@@ -62,13 +62,20 @@ pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
         let (name, arguments) = call.trim_end().trim_end_matches(')').split_once('(').unwrap();
         let result = if name.starts_with("exit") { "0" } else { result.split(['<', ' ']).next().unwrap() };
         if let Ok(result) = result.parse() {
-            calls.push(Call { thread, name: name.into(), arguments: arguments.into(), result, began_at, ended_at });
+            calls.push(SystemCall {
+                thread,
+                name: name.into(),
+                arguments: arguments.into(),
+                result,
+                began_at,
+                ended_at,
+            });
         }
     }
     calls
 }
 
-impl Call {
+impl SystemCall {
     /// The file descriptor in the first argument, and the path of its file.
     pub fn descriptor(&self) -> (usize, PathBuf) {
         let (number, rest) = self.arguments.split_once('<').expect("the first argument is a file descriptor");
@@ -90,7 +97,7 @@ impl Call {
     }
 
     /// The bytes that the call has written.
-    pub fn data(&self) -> Vec<u8> {
+    pub fn written_bytes(&self) -> Vec<u8> {
         let mut data = self.arguments.split('"').skip(1).step_by(2).map(decode).collect::<Vec<_>>().concat();
         data.truncate(self.result);
         data

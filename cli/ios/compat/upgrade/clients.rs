@@ -2,7 +2,7 @@
 //! has a watcher. None of their requests may fail.
 
 use crate::{
-    cluster::{Cluster, PASSWORD, ROOT_FILES},
+    cluster::{Cluster, PASSWORD, ROOT_TLS_FILES},
     fixture::{IOS, Process, TIMEOUT, assert_success, connect, eventually, eventually_within, http},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -53,15 +53,15 @@ impl Writer {
         Self { key, acknowledged, is_stopping, thread }
     }
 
-    fn writes(&self) -> u64 {
+    fn acknowledged_writes(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
     fn await_writes(&self, more: u64) {
-        let goal = self.writes() + more;
+        let goal = self.acknowledged_writes() + more;
         eventually_within(3 * TIMEOUT, "the writer makes progress", || {
             assert!(!self.thread.is_finished(), "a write of {} has failed", self.key);
-            self.writes() >= goal
+            self.acknowledged_writes() >= goal
         });
     }
 
@@ -91,7 +91,7 @@ impl Clients {
     pub fn start(cluster: &Cluster, old: &Path) -> Self {
         cluster.ios(old, "tls issue app");
         let [ca, certificate, key] =
-            [ROOT_FILES[0], "tls/users/app.crt", "tls/users/app.key"].map(|name| cluster.path(name));
+            [ROOT_TLS_FILES[0], "tls/users/app.crt", "tls/users/app.key"].map(|name| cluster.path(name));
         let tls = Tls::with_certificate(ca, certificate, key).unwrap();
         let store = Store::with_tls(cluster.members.endpoints(), TIMEOUT, ClientOptions::default(), tls).unwrap();
         let first = store.put("app/count", "0").unwrap();
@@ -121,8 +121,8 @@ impl Clients {
     }
 
     /// The number of acknowledged writes.
-    pub fn writes(&self) -> u64 {
-        self.new_writer.writes() + self.old_writer.writes()
+    pub fn acknowledged_writes(&self) -> u64 {
+        self.new_writer.acknowledged_writes() + self.old_writer.acknowledged_writes()
     }
 
     /// Waits for `more` writes of the new version, and for one of the old version.
@@ -183,7 +183,7 @@ pub fn use_leases_and_locks(cluster: &Cluster, binaries: [&Path; 2]) {
 /// between members sends it in several chunks.
 pub fn send_etcd_transaction(cluster: &Cluster, id: u8) {
     let key = STANDARD.encode(format!("app/object-{id}"));
-    let modified = post(cluster, id, "range", &json!({ "key": key }))["kvs"][0]["mod_revision"].clone();
+    let modified = call_kv_gateway(cluster, id, "range", &json!({ "key": key }))["kvs"][0]["mod_revision"].clone();
     let modified = modified.as_str().unwrap_or("0");
     let value = STANDARD.encode(format!("{modified:>10}").repeat(10_000));
     let request = json!({
@@ -191,15 +191,15 @@ pub fn send_etcd_transaction(cluster: &Cluster, id: u8) {
         "success": [{ "request_put": { "key": key, "value": value } }],
         "failure": [{ "request_range": { "key": key } }],
     });
-    assert_eq!(post(cluster, id, "txn", &request)["succeeded"], true);
-    let repeated = post(cluster, id, "txn", &request);
+    assert_eq!(call_kv_gateway(cluster, id, "txn", &request)["succeeded"], true);
+    let repeated = call_kv_gateway(cluster, id, "txn", &request);
     assert!(repeated["responses"][0]["response_range"]["kvs"][0]["value"] == value, "the value was not written");
 }
 
 /// Calls a method of etcd's service `KV` in JSON, as the user `app`.
-fn post(cluster: &Cluster, id: u8, method: &str, body: &Value) -> Value {
+fn call_kv_gateway(cluster: &Cluster, id: u8, method: &str, body: &Value) -> Value {
     let address = cluster.members.get(id).client;
-    let [ca, certificate, key] = ROOT_FILES.map(|name| cluster.path(name));
+    let [ca, certificate, key] = ROOT_TLS_FILES.map(|name| cluster.path(name));
     let config = tls::client_config(&ca, Some((&certificate, &key)), b"http/1.1").unwrap();
     let session = tls::connect(config.into(), &address.to_string()).unwrap();
     let mut stream = rustls::StreamOwned::new(session, connect(address));
@@ -210,7 +210,7 @@ fn post(cluster: &Cluster, id: u8, method: &str, body: &Value) -> Value {
     stream.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
-    let (status, body) = http::split(&response);
+    let (status, body) = http::status_and_body(&response);
     assert_eq!(status, 200, "{body}");
     serde_json::from_str(&body).unwrap()
 }

@@ -1,6 +1,6 @@
 //! A cluster of three members with TLS, which may run different versions of `ios`.
 
-use crate::fixture::{assert_success, clean_environment, code_and_text, unique_loopback_address};
+use crate::fixture::{assert_success, clean_environment, exit_code_and_output, unique_loopback_address};
 use iosdb_harness::{Addresses, LocalCluster, configuration};
 use std::{
     fs,
@@ -11,7 +11,7 @@ use std::{
 pub const PASSWORD: &str = "marker";
 pub const SNAPSHOT_INTERVAL: u64 = 100;
 /// The CA, and the certificate and key of `root`, as `ios tls init` writes them.
-pub const ROOT_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
+pub const ROOT_TLS_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
 
 pub struct Cluster {
     /// Declared before `root`, so that the processes are killed before their files are deleted.
@@ -57,7 +57,7 @@ impl Cluster {
     pub fn command(&self, binary: &Path, line: &str) -> Command {
         let mut command = Command::new(binary);
         clean_environment(&mut command);
-        command.envs(["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"].into_iter().zip(ROOT_FILES));
+        command.envs(["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"].into_iter().zip(ROOT_TLS_FILES));
         command.envs([("IOS_CONFIG", "ios.toml"), ("IOS_TIMEOUT", "20s")]).current_dir(&self.root);
         command.args(line.split_whitespace()).stdin(fs::File::open(self.path("password")).unwrap());
         command
@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     pub fn try_ios(&self, binary: &Path, line: &str) -> (i32, String) {
-        code_and_text(&mut self.command(binary, line))
+        exit_code_and_output(&mut self.command(binary, line))
     }
 }
 

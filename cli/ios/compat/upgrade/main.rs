@@ -53,7 +53,7 @@ fn replace_binary(cluster: &mut Cluster, clients: &Clients, id: u8, binary: &Pat
         cluster.members.get_mut(id).log().contains("installed a peer's snapshot")
     });
     assert!(has_installed, "n{id} has installed no snapshot");
-    eprintln!("n{id} runs {} after {} writes", binary.display(), clients.writes());
+    eprintln!("n{id} runs {} after {} writes", binary.display(), clients.acknowledged_writes());
 }
 
 /// Lets every member lead once, while all members receive requests. So the old and the new version each execute log

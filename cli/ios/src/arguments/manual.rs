@@ -25,7 +25,7 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
     let mut page = Vec::new();
     man.render(&mut page)?;
     for text in command.get_before_help().into_iter().chain(command.get_after_help()) {
-        section(text).to_writer(&mut page)?;
+        render_section(text).to_writer(&mut page)?;
     }
     fs::write(directory.join(man.get_filename()), page)?;
     let mut subcommands = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
@@ -34,7 +34,7 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
 
 /// Renders `text` as a section of a man page that keeps its line breaks. A short first line such as `Examples:` becomes
 /// the heading.
-fn section(text: &StyledStr) -> Roff {
+fn render_section(text: &StyledStr) -> Roff {
     let text = text.to_string();
     let heading_and_body = text.split_once(":\n").filter(|(heading, _)| heading.split_whitespace().count() <= 2);
     let (heading, body) = heading_and_body.unwrap_or(("Notes", &text));

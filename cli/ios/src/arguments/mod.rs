@@ -18,8 +18,8 @@ use crate::{
     locking::arguments::LockingCommand,
     monitoring::usage::UsageCommand,
     options::{
-        ENV_PREFIX, Format, GLOBAL_HEADING, Global, MemberArguments, Serve, duration, node, variables,
-        with_global_options_once, without_empty_variable,
+        ENV_PREFIX, Format, GLOBAL_HEADING, Global, MemberArguments, Serve, ios_variable_names, parse_node_id,
+        parse_positive_duration, with_global_options_once, without_empty_variable,
     },
     process::output,
     security::{certificates::Certificates, users::UsersCommand},
@@ -85,12 +85,12 @@ impl Arguments {
     /// Parses the command line of this process. On an error, prints it and exits.
     pub fn read() -> Self {
         let line: Vec<OsString> = std::env::args_os().collect();
-        Self::parse_from(&line, &variables()).unwrap_or_else(|error| {
+        Self::parse_from(&line, &ios_variable_names()).unwrap_or_else(|error| {
             // The error may quote a key or a value, which `clap` would print without escaping it.
             if error.use_stderr()
                 && line.iter().any(|argument| argument.to_string_lossy().contains(output::is_unprintable))
             {
-                output::notice(error.to_string().trim_end());
+                output::print_notice(error.to_string().trim_end());
                 std::process::exit(error.exit_code())
             }
             // Even `--help` fails if its output cannot be written, for example because the disk is full.
@@ -112,10 +112,10 @@ impl Arguments {
         let matches = matches.map_err(|error| match error.kind() {
             // Laying out the help takes time, so it is done only when help is shown.
             ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-                let root = groups::with_groups(Self::command().mut_args(without_empty_variable));
+                let root = groups::with_grouped_help(Self::command().mut_args(without_empty_variable));
                 with_global_options_once(root).try_get_matches_from(line).err().unwrap_or(error)
             }
-            _ => spellings::with_hint(&Self::command(), line, error),
+            _ => spellings::with_translation_hint(&Self::command(), line, error),
         })?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         // Endpoints take precedence over the configuration file, but `IOS_ENDPOINTS` must not override `--config`.
@@ -227,11 +227,17 @@ pub enum Command {
                              systemctl restart ios && ios health --wait")]
     Health {
         /// Check again until all is well, for at most this long [default: 60s]
-        #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = duration)]
+        #[arg(
+            long,
+            value_name = "TIME",
+            num_args = 0..=1,
+            default_missing_value = "60s",
+            value_parser = parse_positive_duration
+        )]
         wait: Option<Nanos>,
         /// Only ask whether the member with this `metrics` address is ready, as /readyz does. This needs no
         /// certificate and commits nothing, so it suits the health check of a container
-        #[arg(long, value_name = "HOST:PORT", value_parser = crate::options::address, conflicts_with = "wait")]
+        #[arg(long, value_name = "HOST:PORT", value_parser = crate::options::parse_address, conflicts_with = "wait")]
         probe: Option<String>,
     },
     /// Find current and imminent problems, and print how to solve each
@@ -279,7 +285,7 @@ pub enum Command {
                              ios transfer --to n2")]
     Transfer {
         /// Id of the new leader
-        #[arg(long, value_name = "ID", value_parser = node)]
+        #[arg(long, value_name = "ID", value_parser = parse_node_id)]
         to: Option<NodeId>,
     },
     /// Show or change the configuration of the running cluster
@@ -335,14 +341,14 @@ impl Command {
     /// Whether the command accepts `--read`.
     pub fn accepts_read_mode(&self) -> bool {
         match self {
-            Command::Kv(command) => command.reads(),
+            Command::Kv(command) => command.sends_reads(),
             Command::Usage(command) => matches!(command, UsageCommand::Du { .. }),
             _ => matches!(self, Command::Repl | Command::Bench(Bench::Run(_) | Bench::Sweep(_))),
         }
     }
 
     /// Whether the command may connect to a cluster, and so needs the password of `--user`.
-    pub fn connects(&self) -> bool {
+    pub fn may_connect(&self) -> bool {
         use Command::{Completion, Config, Dev, Fsck, Init, Inspect, Internal, Restore, Version};
         !matches!(
             self,

@@ -102,12 +102,12 @@ const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
     ("put", "--ignore-lease", Some("--lease=keep")),
     // This is not a `clap` alias, because `clap` would then suggest `--consistency` for a key or value that looks
     // similar, such as `--content`.
-    (ANY, "--consistency", Some("--read")),
-    (ANY, "--consistency=l", Some("--read=leader")),
-    (ANY, "--consistency=s", Some("--read=stale")),
+    (ANY_COMMAND, "--consistency", Some("--read")),
+    (ANY_COMMAND, "--consistency=l", Some("--read=leader")),
+    (ANY_COMMAND, "--consistency=s", Some("--read=stale")),
     ("lease", "--keys", None),
     ("status|health", "--cluster", None),
-    (ANY, "--debug", Some("--log=debug")),
+    (ANY_COMMAND, "--debug", Some("--log=debug")),
 ];
 
 /// Rows of (Ios commands, options of other programs that these commands lack, what to do instead).
@@ -126,13 +126,21 @@ const OPTION_HINTS: &[(&str, &str, &str)] = &[
         "--peer-urls|--learner",
         "use ios member reserve ID --peer HOST:PORT, then: ios serve --id ID --join HOST:PORT",
     ),
-    (ANY, "--hex", "-o json prints keys and values in hexadecimal if they are not UTF-8"),
-    (ANY, "--dial-timeout|--keepalive-time|--keepalive-timeout", "--timeout TIME limits the total waiting time"),
-    (ANY, "--pass|-a", "to log in: ios --user NAME COMMAND, with the password in IOS_PASSWORD"),
-    (ANY, "--key", "the private key of --cert is --cert-key FILE, and that of --etcd-cert is --etcd-key FILE"),
-    (ANY, "--tls|--insecure-transport|--insecure-skip-tls-verify", "--cacert FILE turns on TLS, and verifies members"),
-    (ANY, "--discovery-srv|--discovery-srv-name|--insecure-discovery|-d|-p|-u", USE_ENDPOINTS),
-    (ANY, "--scan|--pattern", "to list keys: ios ls PREFIX --keys-only"),
+    (ANY_COMMAND, "--hex", "-o json prints keys and values in hexadecimal if they are not UTF-8"),
+    (
+        ANY_COMMAND,
+        "--dial-timeout|--keepalive-time|--keepalive-timeout",
+        "--timeout TIME limits the total waiting time",
+    ),
+    (ANY_COMMAND, "--pass|-a", "to log in: ios --user NAME COMMAND, with the password in IOS_PASSWORD"),
+    (ANY_COMMAND, "--key", "the private key of --cert is --cert-key FILE, and that of --etcd-cert is --etcd-key FILE"),
+    (
+        ANY_COMMAND,
+        "--tls|--insecure-transport|--insecure-skip-tls-verify",
+        "--cacert FILE turns on TLS, and verifies members",
+    ),
+    (ANY_COMMAND, "--discovery-srv|--discovery-srv-name|--insecure-discovery|-d|-p|-u", USE_ENDPOINTS),
+    (ANY_COMMAND, "--scan|--pattern", "to list keys: ios ls PREFIX --keys-only"),
 ];
 
 const TXN_USAGE: &str = "the transaction is one argument: ios txn 'if version(A) = 0 then put A 1 else get A'";
@@ -150,7 +158,7 @@ const ARGUMENT_HINTS: &[(&str, &str)] = &[
 ];
 
 /// A wildcard that matches every command.
-const ANY: &str = "*";
+const ANY_COMMAND: &str = "*";
 
 /// Whether `word` is one of `choices`, which are separated by `|`.
 fn is_one_of(word: &[u8], choices: &str) -> bool {
@@ -158,7 +166,7 @@ fn is_one_of(word: &[u8], choices: &str) -> bool {
 }
 
 fn applies_to(command: &str, commands: &str) -> bool {
-    commands == ANY || is_one_of(command.as_bytes(), commands)
+    commands == ANY_COMMAND || is_one_of(command.as_bytes(), commands)
 }
 
 /// If `words` begin with the pattern, returns its placeholders, each with the text that it matched.
@@ -182,7 +190,7 @@ fn match_pattern<'w>(pattern: &'static str, words: &'w [OsString]) -> Option<Vec
 }
 
 /// Replaces the placeholder in a word of a translation with the text that the placeholder has matched.
-fn fill(word: &str, captures: &[(&str, &[u8])]) -> OsString {
+fn fill_placeholder(word: &str, captures: &[(&str, &[u8])]) -> OsString {
     let filled = captures.iter().find_map(|(name, text)| {
         let (before, after) = word.split_once(name)?;
         Some(OsStr::from_bytes(&[before.as_bytes(), text, after.as_bytes()].concat()).to_owned())
@@ -194,9 +202,10 @@ fn fill(word: &str, captures: &[(&str, &[u8])]) -> OsString {
 fn command_position(root: &Command, line: &[OsString]) -> usize {
     let takes_value = |word: &str| {
         root.get_arguments().filter(|option| option.get_action().takes_values()).any(|option| {
-            let mut longs = option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default());
-            let mut shorts = option.get_short().into_iter().chain(option.get_all_short_aliases().unwrap_or_default());
-            longs.any(|long| word == format!("--{long}")) || shorts.any(|short| word == format!("-{short}"))
+            let mut long_names = option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default());
+            let mut short_names =
+                option.get_short().into_iter().chain(option.get_all_short_aliases().unwrap_or_default());
+            long_names.any(|long| word == format!("--{long}")) || short_names.any(|short| word == format!("-{short}"))
         })
     };
     let mut position = 1;
@@ -230,7 +239,10 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     let words = &line[position..];
     let translation = TRANSLATIONS.iter().find_map(|(pattern, replacement)| {
         let captures = match_pattern(pattern, words)?;
-        Some((pattern.split(' ').count(), replacement.split(' ').map(|word| fill(word, &captures)).collect::<Vec<_>>()))
+        Some((
+            pattern.split(' ').count(),
+            replacement.split(' ').map(|word| fill_placeholder(word, &captures)).collect::<Vec<_>>(),
+        ))
     });
     let translated_word_count = translation.as_ref().map_or(0, |(length, _)| *length);
     let is_longer_match = |pattern: &'static str| {
@@ -258,7 +270,7 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
 }
 
 /// Adds a hint to a parse error if `line` seems to be meant for `etcdctl` or `redis-cli`. `line` is already translated.
-pub fn with_hint(root: &Command, line: &[OsString], mut error: Error) -> Error {
+pub fn with_translation_hint(root: &Command, line: &[OsString], mut error: Error) -> Error {
     let command = command_name(root, line);
     let mut tips = match error.get(ContextKind::Suggested) {
         Some(ContextValue::StyledStrs(tips)) => tips.clone(),

@@ -52,7 +52,7 @@ fn every_duration_and_size_takes_units() {
         ("ios bench run --value-size 1kB --seconds 1m", "ios bench run --value-size 1000 --seconds 60"),
         ("ios bench run --interval 2s --warm-up 0", "ios bench run --interval 2000 --warm-up 0s"),
     ] {
-        assert_same(line, equivalent);
+        assert_same_arguments(line, equivalent);
     }
     for (line, hint) in [
         ("ios --timeout 0 count", "longer than zero"),
@@ -79,7 +79,7 @@ fn member_ids_accept_the_n_prefix() {
         "ios member move n3 --peer h:1",
         "ios cluster set quorum=explicit:q2=1+n3/q1=n3",
     ] {
-        assert_same(line, &line.replace("n3", "3"));
+        assert_same_arguments(line, &line.replace("n3", "3"));
     }
 }
 
@@ -130,7 +130,7 @@ fn etcdctl_and_redis_cli_spellings_parse_like_their_ios_equivalents() {
         // Keys, values and the arguments of another program are not translated.
         ("set keys ping", "put -- keys ping"),
     ] {
-        assert_same(&format!("ios {line}"), &format!("ios {equivalent}"));
+        assert_same_arguments(&format!("ios {line}"), &format!("ios {equivalent}"));
     }
     assert!(format!("{:?}", parse("ios lock l -- job --debug")).contains("--debug"));
 }
@@ -173,7 +173,7 @@ fn unsupported_commands_suggest_the_ios_equivalent() {
 }
 
 /// Asserts that two command lines parse to the same arguments.
-fn assert_same(line: &str, other: &str) {
+fn assert_same_arguments(line: &str, other: &str) {
     let meaning = |line| format!("{:?}", parse(line).unwrap_or_else(|error| panic!("{line}: {error}")));
     assert_eq!(meaning(line), meaning(other), "{line}");
 }
@@ -223,7 +223,7 @@ fn help_of(line: &str) -> String {
 }
 
 /// Whether `help` has an entry for this option. Examples and descriptions may mention any option.
-fn lists(help: &str, option: &str) -> bool {
+fn help_lists_option(help: &str, option: &str) -> bool {
     let mut entries = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
     entries.any(|line| line.split([' ', '[']).find_map(|word| word.strip_prefix("--")) == Some(option))
 }
@@ -245,7 +245,11 @@ fn check_help_below(path: &str, parent: &clap::Command, global_options: &[&str])
             let help = help_of(&format!("ios {line}"));
             assert!(help.contains("`ios --help` lists the global options"), "{line}: {help}");
             for option in own_options.iter().chain(global_options) {
-                assert_eq!(lists(&help, option), own_options.contains(option), "{line}: --{option}: {help}");
+                assert_eq!(
+                    help_lists_option(&help, option),
+                    own_options.contains(option),
+                    "{line}: --{option}: {help}"
+                );
             }
         }
         check_help_below(&path, command, global_options);
@@ -257,8 +261,8 @@ fn help_of_a_command_lists_its_own_options_and_points_to_the_global_ones() {
     let root = Arguments::command();
     let global_options = options_of(&root);
     let help = help_of("ios --help");
-    assert!(global_options.iter().all(|option| lists(&help, option)), "{help}");
+    assert!(global_options.iter().all(|option| help_lists_option(&help, option)), "{help}");
     check_help_below("", &root, &global_options);
-    assert!(lists(&help_of("ios tls renew --help"), "dir"), "`ios --help` lacks the options of `ios tls`");
+    assert!(help_lists_option(&help_of("ios tls renew --help"), "dir"), "`ios --help` lacks the options of `ios tls`");
     assert_eq!(help_of("ios --timeout 1s put --json --help"), help_of("ios put --help"));
 }

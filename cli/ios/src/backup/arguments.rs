@@ -3,8 +3,8 @@
 use crate::{
     connection::point_in_time::PointInTime,
     exit::CommandError,
-    options::{MemberArguments, duration, duration_or_zero},
-    process::output::notice,
+    options::{MemberArguments, parse_duration_or_zero, parse_positive_duration},
+    process::output::print_notice,
 };
 use clap::{Args, Subcommand, value_parser};
 use iosdb_backup::{Archive, BackupError, Decryption, Identities, Recipient, parse_cluster};
@@ -25,7 +25,7 @@ pub struct Backup {
     #[arg(long)]
     pub stale: bool,
     /// Keep running and take a backup at this interval, each in a new file. With --follow, the default is 1h
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_positive_duration)]
     pub every: Option<Nanos>,
     /// Write a new file with the date in its name, then delete all such files except the newest N
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
@@ -35,17 +35,17 @@ pub struct Backup {
     pub follow: bool,
     /// With --follow: how far back a restore must be able to go, such as 7d. Files that are no longer needed for that
     /// are deleted
-    #[arg(long, value_name = "TIME", value_parser = duration, requires = "follow")]
+    #[arg(long, value_name = "TIME", value_parser = parse_positive_duration, requires = "follow")]
     pub keep_for: Option<Nanos>,
     /// With --follow: store new changes at this interval, by default 2s
-    #[arg(long, value_name = "TIME", value_parser = duration, requires = "follow")]
+    #[arg(long, value_name = "TIME", value_parser = parse_positive_duration, requires = "follow")]
     pub flush_every: Option<Nanos>,
     /// Encrypt for this public key from `age-keygen`. May be repeated
     #[arg(long, value_name = "KEY", value_parser = Recipient::parse)]
     pub recipient: Vec<Recipient>,
     /// Make the cluster warn once its last backup is this old; 0 for never. The default depends on how often backups
     /// are taken
-    #[arg(long, value_name = "TIME", value_parser = duration_or_zero, conflicts_with = "stale")]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_or_zero, conflicts_with = "stale")]
     pub warn_after: Option<Nanos>,
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
@@ -96,11 +96,11 @@ pub struct Identity {
     #[arg(long)]
     allow_unencrypted: bool,
     /// In a directory with backups of several clusters, read only those of this one
-    #[arg(long, value_name = "ID", value_parser = cluster_id)]
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     pub timeline: Option<ClusterId>,
 }
 
-fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
     parse_cluster(text).ok_or("expected the id of a cluster, as `ios backup inspect` prints it")
 }
 
@@ -109,6 +109,6 @@ impl Identity {
     pub fn open(&self, target: &Path) -> Result<Archive, CommandError> {
         let identities = self.identity.as_deref().map(Identities::read).transpose().map_err(BackupError::from)?;
         let decryption = Decryption { identities, allow_unencrypted: self.allow_unencrypted };
-        Ok(Archive::open(target, self.timeline, decryption, Arc::new(|event| notice(event)))?)
+        Ok(Archive::open(target, self.timeline, decryption, Arc::new(|event| print_notice(event)))?)
     }
 }

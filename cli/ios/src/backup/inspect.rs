@@ -3,7 +3,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{data, line},
+    process::output::{print_bytes, print_line},
 };
 use iosdb_backup::{Archive, BackupError, Defect, Inspection, PlainBackup, etcd, file};
 use iosdb_store::{
@@ -18,7 +18,7 @@ pub fn run(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
 
 fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
     let file::Backup { head, bytes, state, configuration, .. } = archive.read_backup(&archive.location)?;
-    let file::Contents { keys, leases, leased_keys } = file::Contents::of(&state);
+    let file::BackupCounts { keys, leases, leased_keys } = file::BackupCounts::of(&state);
     let members: Vec<String> = configuration.members.iter().map(ToString::to_string).collect();
     let Head { cluster, member, time, revision, index, .. } = &head;
     let mut report = json!({
@@ -35,8 +35,8 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
         report["index"] = index.0.into();
     }
     match global.output.unwrap_or(Format::Simple) {
-        Format::Json => line(report)?,
-        Format::Simple | Format::Table | Format::Wide => data(
+        Format::Json => print_line(report)?,
+        Format::Simple | Format::Table | Format::Wide => print_bytes(
             format!(
                 "cluster   {source}\nrevision  {revision}\nkeys      {keys}, {bytes} bytes\n\
                  leases    {leases}, with {leased_keys} keys\nstate     whole and undamaged\n"
@@ -48,7 +48,7 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
 }
 
 fn inspect_directory(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
-    let Inspection { backups: plain_backups, timelines, corruption } = archive.inspect()?;
+    let Inspection { backups: plain_backups, timeline_catalogs, corruption } = archive.inspect()?;
     let mut text = String::new();
     let mut backups = Vec::new();
     for PlainBackup { name, head, keys } in plain_backups {
@@ -58,19 +58,19 @@ fn inspect_directory(global: &Global, archive: &Archive) -> Result<Exit, Command
     let mut report = json!({ "backups": backups });
     let mut has_gaps = false;
     let mut archives = Vec::new();
-    for (catalog, intact) in timelines {
+    for (catalog, intact) in timeline_catalogs {
         let cluster = catalog.cluster;
         let bases = catalog.bases.len();
         let segments = catalog.segments.len();
         text += &format!("cluster   {cluster}\narchive   {bases} bases, {segments} segments\n");
-        let covered = intact.covered();
+        let covered = intact.restorable_periods();
         let gaps = intact.gaps();
         for (number, period) in covered.iter().enumerate() {
             text += &format!("covers    {period}\n");
             text.extend(gaps.get(number).map(|gap| format!("gap       {gap}\n")));
         }
         has_gaps |= !gaps.is_empty();
-        let point = |point: Point| json!({ "time": point.time_of_day().to_string(), "revision": point.revision.0 });
+        let point = |point: Point| json!({ "time": point.wall_clock_time().to_string(), "revision": point.revision.0 });
         let period = |period: &Period| json!({ "from": point(period.start), "to": point(period.end) });
         let [covered, gaps] = [covered, gaps].map(|periods| periods.iter().map(period).collect::<Vec<_>>());
         archives.push(json!({
@@ -94,6 +94,10 @@ fn inspect_directory(global: &Global, archive: &Archive) -> Result<Exit, Command
         (false, _) => ("damaged. Move the damaged files away, so that a restore uses the others", Exit::NotDone),
     };
     report["damage"] = corruption.iter().map(ToString::to_string).collect();
-    line(if global.output == Some(Format::Json) { report.to_string() } else { format!("{text}state     {state}") })?;
+    print_line(if global.output == Some(Format::Json) {
+        report.to_string()
+    } else {
+        format!("{text}state     {state}")
+    })?;
     Ok(exit)
 }

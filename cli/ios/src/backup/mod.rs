@@ -12,13 +12,14 @@ use crate::{
     exit::{Cause, CommandError, Exit},
     options::{Format, Global},
     process::{
-        output::{data, notice},
+        output::{print_bytes, print_notice},
         signals, systemd,
     },
 };
 use arguments::{Backup, BackupCommand};
 use iosdb_backup::{
-    BackupError, CompletedBackup, Job, Location, Notice, RequestError, SERIES_RETRY_DELAY, Schedule, Target, follow,
+    ArchiveSchedule, BackupError, BackupJob, CompletedBackup, Location, Notice, RequestError, SERIES_RETRY_DELAY,
+    Target, follow,
 };
 use iosdb_client::StoreError;
 use iosdb_net::clock::{Clock, until};
@@ -38,7 +39,7 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
     let cluster = global.cluster();
     let client = client_options();
     let recipients = arguments.recipient.clone();
-    let job = Job {
+    let job = BackupJob {
         cluster,
         client,
         recipients,
@@ -51,22 +52,22 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
             if matches!(event, Notice::ArchiveBegins { .. } | Notice::ArchiveContinues { .. }) {
                 systemd::notify_ready(&event.to_string());
             }
-            notice(event)
+            print_notice(event)
         }),
         checksums: Default::default(),
     };
     if arguments.follow {
         let dir = Location::of(path).map_err(BackupError::from)?;
         let (stop_sender, stop_signals) = mpsc::channel();
-        signals::survive_reloads(move |signal| _ = stop_sender.send(signal))?;
-        signals::clean_up_and_exit(follow(&job, dir, Schedule { flush_every, keep_for }, &stop_signals)?);
+        signals::clean_up_service_on_stop(move |signal| _ = stop_sender.send(signal))?;
+        signals::clean_up_and_exit(follow(&job, dir, ArchiveSchedule { flush_every, keep_for }, &stop_signals)?);
     }
     systemd::notify_ready("taking full backups");
     let Some(every) = every else {
         signals::clean_up_on_stop()?;
         return take_backup(global, &job, path).map(|()| Exit::Ok);
     };
-    signals::survive_reloads(|signal| signals::clean_up_and_exit(signal))?;
+    signals::clean_up_service_on_stop(|signal| signals::clean_up_and_exit(signal))?;
     loop {
         let mut clock = Clock::default();
         let started = clock.now();
@@ -75,7 +76,7 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
             Err(error) if error.exit == Exit::Usage => return Err(error),
             Err(error) => {
                 let retry_delay = every.min(SERIES_RETRY_DELAY);
-                notice(format_args!("ios: {error}. The next attempt is in {retry_delay}"));
+                print_notice(format_args!("ios: {error}. The next attempt is in {retry_delay}"));
                 retry_delay
             }
         };
@@ -85,7 +86,7 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
 }
 
 /// Takes one backup, and prints its file, revision, member and size.
-fn take_backup(global: &Global, job: &Job, path: &Path) -> Result<(), CommandError> {
+fn take_backup(global: &Global, job: &BackupJob, path: &Path) -> Result<(), CommandError> {
     let CompletedBackup { path, target, head: Head { cluster, member, revision, time, .. }, bytes } = job.take(path)?;
     let text = match global.output.unwrap_or(Format::Simple) {
         Format::Json => json!({
@@ -103,10 +104,10 @@ fn take_backup(global: &Global, job: &Job, path: &Path) -> Result<(), CommandErr
 /// Prints text for the user: to standard output, or to standard error if the backup goes to standard output.
 pub fn print_for_user(target: &Target, text: &str) -> Result<(), CommandError> {
     if matches!(target, Target::Stdout) {
-        notice(text);
+        print_notice(text);
         return Ok(());
     }
-    data(format!("{text}\n").as_bytes())
+    print_bytes(format!("{text}\n").as_bytes())
 }
 
 impl From<BackupError> for CommandError {
@@ -114,7 +115,7 @@ impl From<BackupError> for CommandError {
         use BackupError::*;
         let message = error.to_string();
         match error {
-            Mistake(_) => Self::new(Exit::Usage, message),
+            Usage(_) => Self::new(Exit::Usage, message),
             Defective { .. } | Database { .. } | Uncovered { .. } | BetweenTimelines { .. } | Denied(_) => {
                 Self::new(Exit::NotDone, message)
             }

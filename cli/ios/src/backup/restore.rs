@@ -5,16 +5,16 @@ use crate::{
     connection::{self, point_in_time::PointInTime},
     exit::{CommandError, Exit},
     options::Global,
-    process::output::notice,
+    process::output::print_notice,
     server::{
         etcd_data,
-        serve::{data, member_id, occupied_hint, report_owner},
+        serve::{data_directory, member_id, occupied_hint, report_owner},
     },
 };
 use iosdb_admin::{package, serve_command::ServeCommand};
 use iosdb_backup::{
     Location, etcd,
-    file::{Backup, Contents},
+    file::{Backup, BackupCounts},
 };
 use iosdb_config::Listen;
 use iosdb_core::{
@@ -31,55 +31,59 @@ use std::{net::TcpStream, path::Path, time::Duration};
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandError> {
-    arguments.at.into_iter().for_each(PointInTime::announce);
+    arguments.at.into_iter().for_each(PointInTime::announce_assumptions);
     if let Some(data) = arguments.member.data.as_ref().filter(|_| arguments.for_etcd) {
         return restore_for_etcd(arguments, data);
     }
-    let config = connection::file(global)?;
+    let config = connection::read_cluster_file(global)?;
     let id = member_id(&config, &arguments.member, global)?;
-    let data = data(&arguments.member, id);
+    let data = data_directory(&arguments.member, id);
     let mut archive = arguments.identity.open(&arguments.file)?;
     archive.configuration = config.configuration.clone();
     let Backup { file, head, mut state, .. } = archive.state_at(arguments.at.map(Into::into))?;
     state.service_mut().add_ancestor(head.cluster);
-    let Contents { keys, leases, leased_keys } = Contents::of(&state);
-    let source = describe(&file, &head, state.service().auth_status().is_enabled);
+    let BackupCounts { keys, leases, leased_keys } = BackupCounts::of(&state);
+    let source = describe_backup_origin(&file, &head, state.service().auth_status().is_enabled);
     let policy = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
     // The check whether the member is running must come before the data is written, because a member that waits for its
     // data directory briefly closes its ports when the data appears.
     let address = config.member(id).expect("checked by `member_id`").client_listen_address();
     let is_running = accepts_connections(address);
     let origin = iosdb_server::restore(&data, id, &config.configuration, state, policy)
-        .map_err(|error| write_error(error, global, &data))?;
+        .map_err(|error| restore_write_error(error, global, &data))?;
     report_owner(&data);
     let config_file = global.config.as_deref();
     let listen = Listen::default();
     let command = ServeCommand { id, config: config_file, data: &data, listen: &listen, log: None };
     let restored_keys = if arguments.drop_leases { keys - leased_keys } else { keys };
-    notice(format_args!("restored {id} of a new cluster with {restored_keys} keys, as of revision {}", head.revision));
-    notice(source);
+    print_notice(format_args!(
+        "restored {id} of a new cluster with {restored_keys} keys, as of revision {}",
+        head.revision
+    ));
+    print_notice(source);
     if leases > 0 {
         let lease_handling = match policy {
             RestoredLeases::Keep => "are kept, with new lease ids and restarted TTLs; --drop-leases leaves them out",
             RestoredLeases::Drop => "are left out",
         };
-        notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));
+        print_notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));
     }
     // Warn about other clusters in the directory, because the operator may have chosen the wrong one. Ancestors of the
     // restored cluster are expected there, so they cause no warning.
-    let timelines = archive.timelines().unwrap_or_default();
-    let ancestors = &timelines[..timelines.iter().position(|timeline| timeline.cluster == head.cluster).unwrap_or(0)];
+    let timeline_catalogs = archive.timeline_catalogs().unwrap_or_default();
+    let ancestors = &timeline_catalogs
+        [..timeline_catalogs.iter().position(|timeline| timeline.cluster == head.cluster).unwrap_or(0)];
     let mut others = archive.other_clusters(head.cluster);
     others.retain(|other| ancestors.iter().all(|ancestor| ancestor.cluster != *other));
     if !ancestors.is_empty() {
-        notice("this cluster began with a restore; `ios backup inspect` lists the earlier ones, for --timeline");
+        print_notice("this cluster began with a restore; `ios backup inspect` lists the earlier ones, for --timeline");
     }
     for other in others {
-        notice(format_args!(
+        print_notice(format_args!(
             "warning: the directory also holds another cluster. To restore that one: --timeline {other}"
         ));
     }
-    check_clock(origin, &head);
+    warn_if_clock_is_wrong(origin, &head);
     if config.members.len() > 1 {
         // All members must restore the same state. A relative `--at`, or the newest state of a growing archive, would
         // select a later state when the next member is restored. So the notice names an absolute time or a revision.
@@ -90,25 +94,29 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
             }
             (true, _) => format!("as of revision {}", head.revision),
         };
-        notice(format_args!("the cluster bootstraps when all its members have been restored {source} and started"));
+        print_notice(format_args!(
+            "the cluster bootstraps when all its members have been restored {source} and started"
+        ));
     }
     let start = command.start_text().unwrap_or_else(|| "ios serve".to_owned());
     if package::is_service(config_file, &data) {
-        notice("once the cluster runs, restart its clients, and start ios-backup on the machine that takes backups");
-        notice("if that machine is new, it first needs the archive, backup.env and the certificate named there");
-        notice(format_args!("start this member, after all members of the old cluster have stopped:\n  {start}"));
+        print_notice(
+            "once the cluster runs, restart its clients, and start ios-backup on the machine that takes backups",
+        );
+        print_notice("if that machine is new, it first needs the archive, backup.env and the certificate named there");
+        print_notice(format_args!("start this member, after all members of the old cluster have stopped:\n  {start}"));
     } else if is_running {
-        notice(format_args!(
+        print_notice(format_args!(
             "a process listens at {address} already. If it is {id} and waits for this data directory, it continues by \
              itself. Otherwise stop it, and run: {start}"
         ));
     } else {
-        notice(format_args!("start this member: {start}"));
+        print_notice(format_args!("start this member: {start}"));
     }
     Ok(Exit::Ok)
 }
 
-fn write_error(error: ServerError, global: &Global, data: &Path) -> CommandError {
+fn restore_write_error(error: ServerError, global: &Global, data: &Path) -> CommandError {
     let hint = occupied_hint(&error, global, data);
     if hint.is_none() && !matches!(error, ServerError::Directory(DirectoryError::Formatted(_))) {
         return CommandError::server(error);
@@ -122,17 +130,17 @@ fn write_error(error: ServerError, global: &Global, data: &Path) -> CommandError
 fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandError> {
     let archive = arguments.identity.open(&arguments.file)?;
     let backup = archive.state_at(arguments.at.map(Into::into))?;
-    let Contents { keys, leases, .. } = Contents::of(&backup.state);
+    let BackupCounts { keys, leases, .. } = BackupCounts::of(&backup.state);
     let revision = backup.head.revision;
-    let source = describe(&backup.file, &backup.head, backup.state.service().auth_status().is_enabled);
-    etcd_data::stage(data, backup, archive.configuration)?;
-    notice(format_args!("restored {keys} keys and {leases} leases, as of revision {revision}\n{source}"));
-    notice("start `ios etcd` on this directory. All members need the same backup and the same --initial-cluster");
+    let source = describe_backup_origin(&backup.file, &backup.head, backup.state.service().auth_status().is_enabled);
+    etcd_data::stage_backup(data, backup, archive.configuration)?;
+    print_notice(format_args!("restored {keys} keys and {leases} leases, as of revision {revision}\n{source}"));
+    print_notice("start `ios etcd` on this directory. All members need the same backup and the same --initial-cluster");
     Ok(Exit::Ok)
 }
 
 /// Describes the origin of a backup, so that an operator notices if it is the wrong one.
-fn describe(file: &Location, Head { cluster, time, .. }: &Head, has_authentication: bool) -> String {
+fn describe_backup_origin(file: &Location, Head { cluster, time, .. }: &Head, has_authentication: bool) -> String {
     let authentication = if has_authentication { "on" } else { "off" };
     let source = if *cluster == etcd::CLUSTER { "etcd".to_owned() } else { format!("the cluster {cluster} at {time}") };
     let mut text = format!("source: {source}, from {file}\nauthentication is {authentication}");
@@ -144,12 +152,12 @@ fn describe(file: &Location, Head { cluster, time, .. }: &Head, has_authenticati
 }
 
 /// Warns if the clock of this machine looks wrong, because the first revision is derived from the time of day.
-fn check_clock(origin: Origin, head: &Head) {
+fn warn_if_clock_is_wrong(origin: Origin, head: &Head) {
     let now = utc(unix_ns());
     if let Some(warning) = iosdb_server::clock_warning(origin) {
-        notice(format_args!("warning: {warning}"));
+        print_notice(format_args!("warning: {warning}"));
     } else if now < head.time {
-        notice(format_args!(
+        print_notice(format_args!(
             "warning: the clock of this machine shows {now}, but the backup was taken at {}. The first revision comes \
              from the time of day, so check the clock before the cluster starts",
             head.time
@@ -158,5 +166,6 @@ fn check_clock(origin: Origin, head: &Head) {
 }
 
 fn accepts_connections(address: &str) -> bool {
-    connection::resolve(address).is_ok_and(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
+    connection::resolve_address(address)
+        .is_ok_and(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
 }

@@ -1,6 +1,6 @@
 //! The commands of `ios bench` and their options.
 
-use crate::options::{duration_or_zero, seconds, size, whole_units};
+use crate::options::{parse_duration_or_zero, parse_seconds, parse_size, parse_whole_units};
 use clap::{Args, Subcommand};
 use iosdb_core::Nanos;
 use iosdb_server::Persistence;
@@ -37,7 +37,7 @@ pub struct ProbeOptions {
     #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub count: u64,
     /// Bytes per write
-    #[arg(long, value_name = "BYTES", default_value_t = 64, value_parser = size::<1, 1_000_000>)]
+    #[arg(long, value_name = "BYTES", default_value_t = 64, value_parser = parse_size::<1, 1_000_000>)]
     pub size: u32,
 }
 
@@ -46,7 +46,7 @@ pub struct BenchPut {
     #[command(flatten)]
     pub probe: ProbeOptions,
     /// Sync mode of the disk measurement, and of the members that are started for the benchmark: dsync or none
-    #[arg(long, value_name = "MODE", default_value = "dsync", value_parser = persistence)]
+    #[arg(long, value_name = "MODE", default_value = "dsync", value_parser = parse_persistence)]
     pub persistence: Persistence,
     /// Number of members to start for the measurement, unless --endpoints specifies a cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=10))]
@@ -106,23 +106,27 @@ pub struct LoadOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub keys: Option<u64>,
     /// Size of a key in bytes [default: 16]
-    #[arg(long, value_name = "BYTES", value_parser = size::<1, 4096>)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size::<1, 4096>)]
     pub key_size: Option<u32>,
     /// Size of a value in bytes [default: 64]
-    #[arg(long, value_name = "BYTES", value_parser = size::<0, 1_048_576>)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size::<0, 1_048_576>)]
     pub value_size: Option<u32>,
     /// Milliseconds that a client waits between an answer and its next request [default: 0]
-    #[arg(long, value_name = "MS", value_parser = |text: &str| whole_units::<0, 3_600_000>(Nanos::millis(1), text))]
+    #[arg(
+        long,
+        value_name = "MS",
+        value_parser = |text: &str| parse_whole_units::<0, 3_600_000>(Nanos::millis(1), text)
+    )]
     pub interval: Option<u32>,
     /// Seconds to measure [default: 6, unless a number of requests is given]
     #[arg(long, value_name = "S", conflicts_with = "requests")]
-    #[arg(value_parser = seconds::<86_400>)]
+    #[arg(value_parser = parse_seconds::<86_400>)]
     pub seconds: Option<u32>,
     /// Number of requests to measure, for all clients together
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub requests: Option<u64>,
     /// Time to run before measuring, such as 500ms; 0s for no warm-up
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration_or_zero)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration_or_zero)]
     pub warm_up: Nanos,
     /// Number of connections to the leader, shared by all clients
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]
@@ -138,7 +142,7 @@ pub struct LoadOptions {
     pub data: PathBuf,
 }
 
-fn persistence(text: &str) -> Result<Persistence, String> {
+fn parse_persistence(text: &str) -> Result<Persistence, String> {
     let found = Persistence::ALL.into_iter().find(|(name, _)| *name == text);
     let choices = || format!("choose one of {}", Persistence::ALL.map(|(name, _)| name).join(", "));
     found.map(|(_, persistence)| persistence).ok_or_else(choices)

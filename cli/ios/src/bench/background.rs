@@ -1,6 +1,6 @@
 //! Background load: a client on a separate thread holds watches and leases during a measurement.
 
-use super::report::histogram;
+use super::report::new_latency_histogram;
 use crate::{
     exit::{CommandError, Exit},
     options::client_tls::tls,
@@ -94,7 +94,7 @@ impl BackgroundClient {
 }
 
 /// A write of the watched key.
-struct Write {
+struct WatchedWrite {
     responded_at: Time,
     /// The number of watches that have reported this write.
     event_count: u32,
@@ -105,7 +105,7 @@ struct Worker {
     driver: Driver,
     started_at: Time,
     /// Acknowledged writes of the watched key, by revision.
-    writes: BTreeMap<Revision, Write>,
+    writes: BTreeMap<Revision, WatchedWrite>,
     /// The number of events, by revision, that arrived before the response to their write.
     early_events: BTreeMap<Revision, u32>,
     /// Writes of the watched key that are still waiting for a response.
@@ -113,12 +113,12 @@ struct Worker {
     event_latency: Histogram<u64>,
 }
 
-fn key(kind: &str, number: u32) -> Vec<u8> {
+fn background_key(kind: &str, number: u32) -> Vec<u8> {
     format!("bench-{kind}/{number}").into_bytes()
 }
 
 /// The id of the lease with this number. The arbitrary offset keeps it apart from small lease ids.
-fn lease(number: u32) -> LeaseId {
+fn lease_id(number: u32) -> LeaseId {
     LeaseId(0x6e6f_0000_0000 + u64::from(number))
 }
 
@@ -128,7 +128,15 @@ impl Worker {
         let writes = BTreeMap::new();
         let early_events = BTreeMap::new();
         let pending_writes = BTreeSet::new();
-        Self { background, driver, started_at, writes, early_events, pending_writes, event_latency: histogram() }
+        Self {
+            background,
+            driver,
+            started_at,
+            writes,
+            early_events,
+            pending_writes,
+            event_latency: new_latency_histogram(),
+        }
     }
 
     fn run(mut self, ready: &Sender<()>, stop: &AtomicBool) -> Result<BackgroundResult, CommandError> {
@@ -143,13 +151,13 @@ impl Worker {
             let now = self.driver.now();
             if now >= refresh_at {
                 refresh_at = now + REFRESH_INTERVAL;
-                self.refresh(now);
+                self.refresh_leases(now);
             }
             while let Some(rate) = self.background.watched_writes_per_second
                 && now >= write_at
             {
                 write_at = write_at + Nanos(1_000_000_000 / rate);
-                let operation = self.submit(&[Operation::put(&key("watched", 0), b"value")]);
+                let operation = self.submit(&[Operation::put(&background_key("watched", 0), b"value")]);
                 self.pending_writes.insert(operation);
             }
             let wake_at = if self.background.watched_writes_per_second.is_some() { write_at } else { refresh_at };
@@ -185,7 +193,7 @@ impl Worker {
                 let event_count = self.early_events.remove(&revision).unwrap_or(0);
                 // Events that arrived before the response count with a latency of zero.
                 (0..event_count).for_each(|_| self.event_latency.saturating_record(0));
-                self.writes.insert(revision, Write { responded_at: completed_at, event_count });
+                self.writes.insert(revision, WatchedWrite { responded_at: completed_at, event_count });
             }
         }
         while let Some(event) = self.driver.next_watch_event() {
@@ -224,7 +232,8 @@ impl Worker {
         // The watches start after the revision of this write.
         let revision = self.execute(1, |_| vec![Operation::put(b"bench-watched/begin", b"")])?;
         for number in 0..self.background.watches {
-            let key = key("watched", if self.background.watched_writes_per_second.is_some() { 0 } else { number });
+            let key =
+                background_key("watched", if self.background.watched_writes_per_second.is_some() { 0 } else { number });
             self.driver.watch(Watch::new(Keys::One(&key)).to_bytes(), revision.next());
         }
         let mut open_count = 0;
@@ -244,21 +253,23 @@ impl Worker {
     /// Grants all leases, and attaches one key to each.
     fn grant_leases(&mut self) -> Result<(), CommandError> {
         let count = self.background.leases;
-        self.execute(count, |number| vec![Operation::Grant { lease: lease(number), ttl: REFRESH_INTERVAL.times(2) }])?;
-        let keys: Vec<Vec<u8>> = (0..count).map(|number| key("leased", number)).collect();
+        self.execute(count, |number| {
+            vec![Operation::Grant { lease: lease_id(number), ttl: REFRESH_INTERVAL.times(2) }]
+        })?;
+        let keys: Vec<Vec<u8>> = (0..count).map(|number| background_key("leased", number)).collect();
         self.execute(count, |number| {
             let key = &keys[number as usize];
-            let lease = PutLease::To(lease(number));
+            let lease = PutLease::To(lease_id(number));
             vec![Operation::Put(Put { key, value: Some(b""), lease, previous: false })]
         })?;
         Ok(())
     }
 
-    fn refresh(&mut self, now: Time) {
+    fn refresh_leases(&mut self, now: Time) {
         if now.since(self.started_at) >= self.background.refresh_duration {
             return;
         }
-        let leases: Vec<LeaseId> = (0..self.background.leases).map(lease).collect();
+        let leases: Vec<LeaseId> = (0..self.background.leases).map(lease_id).collect();
         for chunk in leases.chunks(REFRESH_BATCH) {
             let list = encode_list(chunk);
             self.submit(&[Operation::Refresh { leases: List::new(&list) }]);
@@ -285,8 +296,8 @@ impl Worker {
                 completed += 1;
                 match outcome {
                     Outcome::Done { revision, .. } => highest = highest.max(revision),
-                    Outcome::NotDone { why: reason } => return Err(CommandError::not_done(&reason)),
-                    Outcome::Unknown { why: reason } => return Err(CommandError::unknown(&reason)),
+                    Outcome::NotDone { reason } => return Err(CommandError::not_done(&reason)),
+                    Outcome::Unknown { reason } => return Err(CommandError::unknown(&reason)),
                 }
             }
         }

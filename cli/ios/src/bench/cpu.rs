@@ -4,7 +4,7 @@
 //! `/proc/PID/fd` lists the sockets of a process. Without `/proc`, or without permission to read it, the servers' CPU
 //! time is reported as unknown.
 
-use crate::options::client_tls::{at, tls};
+use crate::options::client_tls::{target_at, tls};
 use iosdb_client::driver::{Race, find_cluster, send_request};
 use iosdb_core::{
     ClusterId, Nanos,
@@ -22,15 +22,15 @@ use std::{
 /// The timeout of the request that fetches all members' addresses from one member.
 const QUERY_TIMEOUT: Nanos = Nanos::millis(500);
 /// The unit of the CPU times in `/proc/PID/stat`. It is 10 ms on all common architectures.
-const TICK: Nanos = Nanos::millis(10);
+const CPU_TICK: Nanos = Nanos::millis(10);
 
 /// The processes of the members that run on this machine.
-pub struct Servers {
+pub struct ServerProcesses {
     pids: BTreeSet<u32>,
     /// The number of members whose processes were found.
     pub found_members: usize,
     /// The number of members of the cluster.
-    pub members: usize,
+    pub member_count: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -49,7 +49,7 @@ impl CpuTime {
     }
 }
 
-impl Servers {
+impl ServerProcesses {
     /// Finds the local processes of all members of the cluster at `endpoints`.
     pub fn find(endpoints: &[String]) -> Self {
         let mut addresses: BTreeSet<SocketAddr> = endpoints.iter().filter_map(|text| resolve(text)).collect();
@@ -73,20 +73,20 @@ impl Servers {
             .iter()
             .filter(|sockets| sockets.iter().any(|inode| socket_owners.contains_key(inode)))
             .count();
-        Self { pids: socket_owners.into_values().collect(), found_members, members: addresses.len() }
+        Self { pids: socket_owners.into_values().collect(), found_members, member_count: addresses.len() }
     }
 
     pub fn of(cluster: &LocalCluster) -> Self {
         let pids = cluster.members().iter().filter_map(MemberProcess::pid);
         let pids: BTreeSet<u32> = pids.map(|pid| pid.as_raw_pid().unsigned_abs()).collect();
-        Self { found_members: pids.len(), members: cluster.members().len(), pids }
+        Self { found_members: pids.len(), member_count: cluster.members().len(), pids }
     }
 
     /// Reads the CPU time used so far.
     pub fn cpu_time(&self) -> CpuTime {
         let client = thread_cpu_time();
         // If a server process has exited, the sum would be incomplete, so the servers' time is reported as unknown.
-        let sum: Option<u64> = self.pids.iter().map(|pid| cpu_time(*pid)).sum();
+        let sum: Option<u64> = self.pids.iter().map(|pid| process_cpu_time(*pid)).sum();
         let servers = sum.filter(|_| !self.pids.is_empty()).map(Nanos);
         CpuTime { client, servers }
     }
@@ -99,7 +99,7 @@ fn resolve(endpoint: &str) -> Option<SocketAddr> {
 /// Queries the member at `address` for the client addresses of all members. Returns `None` if the request fails or that
 /// member is in another cluster.
 fn query_member_addresses(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAddr>> {
-    match send_request(at(address), &ClientRequest::new(0, Body::Members), QUERY_TIMEOUT).ok()? {
+    match send_request(target_at(address), &ClientRequest::new(0, Body::Members), QUERY_TIMEOUT).ok()? {
         ClientResponse::Members { cluster: Some(remote), members, .. }
             if remote.id == cluster && !members.is_empty() =>
         {
@@ -156,11 +156,11 @@ fn socket_owners(sockets: &BTreeSet<u64>) -> BTreeMap<u64, u32> {
 }
 
 /// Nanoseconds of CPU time of one process, in user and system mode.
-fn cpu_time(pid: u32) -> Option<u64> {
-    cpu_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?).map(|ticks| TICK.times(ticks).0)
+fn process_cpu_time(pid: u32) -> Option<u64> {
+    parse_cpu_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?).map(|ticks| CPU_TICK.times(ticks).0)
 }
 
-fn cpu_ticks(stat: &str) -> Option<u64> {
+fn parse_cpu_ticks(stat: &str) -> Option<u64> {
     // The second field is a name in parentheses, which may contain anything. `utime` and `stime` are fields 14 and 15.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
@@ -181,14 +181,15 @@ mod tests {
         assert_eq!(parse_listener(&line.replace(" 0A ", " 01 ")), None, "connected, not listening");
         assert_eq!(parse_listener("nonsense"), None);
         let stat = "77 (a (strange) name) S 1 77 77 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 100 0 0";
-        assert_eq!(cpu_ticks(stat), Some(300));
+        assert_eq!(parse_cpu_ticks(stat), Some(300));
     }
 
     #[test]
     fn a_listening_process_is_found() {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
-        let Servers { pids, found_members, members } = Servers::find(&[address.to_string()]);
+        let ServerProcesses { pids, found_members, member_count: members } =
+            ServerProcesses::find(&[address.to_string()]);
         let expected = BTreeSet::from_iter(cfg!(target_os = "linux").then(std::process::id));
         assert_eq!((found_members, members, pids), (expected.len(), 1, expected));
     }

@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const HEADING: &str = "clients,total time [ms],throughput [req/sec],throughput [Kbps]";
+const RESULTS_HEADING: &str = "clients,total time [ms],throughput [req/sec],throughput [Kbps]";
 
 pub struct CsvFiles {
     latency: BufWriter<File>,
@@ -31,7 +31,7 @@ impl CsvFiles {
         let (latency, mut results) = files.map_err(|error| write_error(directory, error))?;
         let is_new = results.metadata().is_ok_and(|metadata| metadata.len() == 0);
         if is_new {
-            writeln!(results, "{HEADING}").map_err(|error| write_error(directory, error))?;
+            writeln!(results, "{RESULTS_HEADING}").map_err(|error| write_error(directory, error))?;
         }
         Ok(Self { latency: BufWriter::with_capacity(1 << 20, latency), results, directory: directory.to_owned() })
     }

@@ -14,7 +14,7 @@
 //! due in the window but succeed after its end.
 
 use super::{
-    cpu::{CpuTime, Servers},
+    cpu::{CpuTime, ServerProcesses},
     csv::CsvFiles,
     measurement::Measurement,
     schedule::Schedule,
@@ -61,7 +61,7 @@ pub struct Plan {
 
 impl Plan {
     /// Returns the number of sessions, and the number of connections that the sessions share.
-    pub fn sessions(&self) -> (u32, u32) {
+    pub fn session_and_connection_counts(&self) -> (u32, u32) {
         let connections = self.connections.min(self.clients);
         (self.clients.div_ceil(CLIENTS_PER_SESSION).max(connections), connections)
     }
@@ -73,13 +73,13 @@ pub type OnProgress<'a> = &'a mut dyn FnMut(u64, u64);
 /// Runs one plan and returns its measurement. Each successful request is appended to `csv_files`.
 pub fn run(
     plan: &Plan,
-    servers: &Servers,
+    servers: &ServerProcesses,
     csv_files: Option<&mut CsvFiles>,
     on_progress: OnProgress<'_>,
 ) -> Result<Measurement, CommandError> {
     let mut requests = RequestGenerator::new(&plan.workload);
-    let driver = prepare(plan, &mut requests)?;
-    let mut generator = Generator::new(plan, driver, requests, servers, csv_files);
+    let driver = prepare_driver(plan, &mut requests)?;
+    let mut generator = LoadGenerator::new(plan, driver, requests, servers, csv_files);
     generator.run(on_progress)?;
     close_sessions(generator.driver);
     Ok(generator.measurement)
@@ -89,8 +89,8 @@ pub fn run(
 ///
 /// For a read-only workload, the keys are written through a separate [`Driver`], because a write moves a client to the
 /// leader. A client that never writes stays with a random member, as long as that member serves its reads.
-fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, CommandError> {
-    let sessions = u64::from(plan.sessions().0);
+fn prepare_driver(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, CommandError> {
+    let sessions = u64::from(plan.session_and_connection_counts().0);
     let mut driver = new_driver(plan)?;
     let keys = plan.workload.keys;
     match plan.workload.reads {
@@ -110,7 +110,7 @@ fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, Comma
 }
 
 fn new_driver(plan: &Plan) -> Result<Driver, CommandError> {
-    let (sessions, connections) = plan.sessions();
+    let (sessions, connections) = plan.session_and_connection_counts();
     let client = plan.client.clone();
     let options = DriverOptions { sessions: sessions as usize, connections: connections as usize, client };
     Driver::new(&plan.endpoints, options)
@@ -132,7 +132,7 @@ fn run_requests(
     count: u64,
     mut request: impl FnMut(u64) -> (ExecutionMode, Bytes),
 ) -> Result<(), CommandError> {
-    let concurrency = u64::from(plan.sessions().0 * CLIENTS_PER_SESSION);
+    let concurrency = u64::from(plan.session_and_connection_counts().0 * CLIENTS_PER_SESSION);
     let mut submitted = 0;
     let mut completed = 0;
     while completed < count {
@@ -142,13 +142,13 @@ fn run_requests(
             driver.submit(execution_mode, payload, deadline);
             submitted += 1;
         }
-        driver.run_iteration(None).map_err(poll_failed)?;
+        driver.run_iteration(None).map_err(poll_error)?;
         let last_error = driver.completions().fold(None, |last_error, completion| {
             completed += 1;
             match completion.outcome {
                 Outcome::Done { .. } => last_error,
-                Outcome::NotDone { why: reason } => Some(CommandError::not_done(&reason)),
-                Outcome::Unknown { why: reason } => Some(CommandError::unknown(&reason)),
+                Outcome::NotDone { reason } => Some(CommandError::not_done(&reason)),
+                Outcome::Unknown { reason } => Some(CommandError::unknown(&reason)),
             }
         });
         if let Some(last_error) = last_error {
@@ -159,11 +159,11 @@ fn run_requests(
 }
 
 /// The load generator during one run. It sends the requests that [`RequestGenerator`] makes.
-struct Generator<'a> {
+struct LoadGenerator<'a> {
     plan: &'a Plan,
     driver: Driver,
     requests: RequestGenerator,
-    servers: &'a Servers,
+    servers: &'a ServerProcesses,
     csv_files: Option<&'a mut CsvFiles>,
     schedule: Schedule,
     pending: PendingRequests,
@@ -192,12 +192,12 @@ enum Phase {
     },
 }
 
-impl<'a> Generator<'a> {
+impl<'a> LoadGenerator<'a> {
     fn new(
         plan: &'a Plan,
         mut driver: Driver,
         requests: RequestGenerator,
-        servers: &'a Servers,
+        servers: &'a ServerProcesses,
         csv_files: Option<&'a mut CsvFiles>,
     ) -> Self {
         let begin = driver.now();
@@ -234,7 +234,7 @@ impl<'a> Generator<'a> {
                 on_progress(done, total);
             }
             let wake_at = [self.next_due(), self.phase_deadline(), Some(progress_at)].into_iter().flatten().min();
-            self.driver.run_iteration(wake_at).map_err(poll_failed)?;
+            self.driver.run_iteration(wake_at).map_err(poll_error)?;
             completions.extend(self.driver.completions());
             for completion in completions.drain(..) {
                 self.handle_completion(completion)?;
@@ -331,7 +331,7 @@ impl<'a> Generator<'a> {
         match (self.phase, self.plan.workload.length) {
             (Phase::WarmUp { .. }, _) => (0, 0),
             (Phase::Measuring { since, .. }, Length::Time(length)) => (now.since(since).0, length.0),
-            (Phase::Measuring { .. }, Length::Requests(count)) => (self.measurement.finished(), count),
+            (Phase::Measuring { .. }, Length::Requests(count)) => (self.measurement.finished_count(), count),
             (Phase::Draining { .. }, _) => (1, 1),
         }
     }
@@ -379,7 +379,7 @@ impl PendingRequests {
     }
 }
 
-fn poll_failed(error: std::io::Error) -> CommandError {
+fn poll_error(error: std::io::Error) -> CommandError {
     CommandError::new(Exit::Error, format!("cannot wait for answers: {error}"))
 }
 

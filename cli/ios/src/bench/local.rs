@@ -35,7 +35,7 @@ impl TempDir {
 }
 
 /// Whether a temporary cluster is needed, because the command line specifies no cluster.
-pub fn is_needed(global: &Global) -> bool {
+pub fn needs_temporary_cluster(global: &Global) -> bool {
     global.endpoints.is_empty() && global.config.is_none()
 }
 

@@ -1,6 +1,6 @@
 //! The results of one run of the load generator.
 
-use super::{cpu::CpuTime, report::histogram};
+use super::{cpu::CpuTime, report::new_latency_histogram};
 use hdrhistogram::Histogram;
 use iosdb_client::driver::Completion;
 use iosdb_core::{Nanos, client::Outcome};
@@ -14,9 +14,9 @@ pub struct Measurement {
     /// The length of the measurement window ("the window" below), which excludes the warm-up.
     pub window: Nanos,
     /// Latencies in nanoseconds of successful writes that were due in the window.
-    pub puts: Histogram<u64>,
+    pub put_latencies: Histogram<u64>,
     /// Latencies in nanoseconds of successful reads that were due in the window.
-    pub gets: Histogram<u64>,
+    pub get_latencies: Histogram<u64>,
     /// Requests that succeeded within the window, even if they were due before it.
     pub done_in_window: u64,
     /// The total size in bytes of the keys and values of the requests counted in `done_in_window`.
@@ -52,8 +52,8 @@ impl Measurement {
         Self {
             clients,
             window: Nanos::ZERO,
-            puts: histogram(),
-            gets: histogram(),
+            put_latencies: new_latency_histogram(),
+            get_latencies: new_latency_histogram(),
             done_in_window: 0,
             bytes_in_window: 0,
             not_done: Failures::default(),
@@ -69,39 +69,39 @@ impl Measurement {
         self.retried_requests += u64::from(completion.attempts > 1);
         match &completion.outcome {
             Outcome::Done { .. } => {
-                let latencies = if is_read { &mut self.gets } else { &mut self.puts };
+                let latencies = if is_read { &mut self.get_latencies } else { &mut self.put_latencies };
                 latencies.saturating_record(latency.0);
             }
-            Outcome::NotDone { why: reason } => self.not_done.add(reason),
-            Outcome::Unknown { why: reason } => self.unknown.add(reason),
+            Outcome::NotDone { reason } => self.not_done.add(reason),
+            Outcome::Unknown { reason } => self.unknown.add(reason),
         }
     }
 
     /// The number of successful requests that were due in the window.
-    pub fn done(&self) -> u64 {
-        self.puts.len() + self.gets.len()
+    pub fn done_count(&self) -> u64 {
+        self.put_latencies.len() + self.get_latencies.len()
     }
 
     /// The number of finished requests that were due in the window, successful or not.
-    pub fn finished(&self) -> u64 {
-        self.done() + self.not_done.count + self.unknown.count
+    pub fn finished_count(&self) -> u64 {
+        self.done_count() + self.not_done.count + self.unknown.count
     }
 
     /// Latencies of writes and reads together.
     pub fn all_latencies(&self) -> Histogram<u64> {
-        let mut all = self.puts.clone();
-        all.add(&self.gets).expect("both have the same bounds");
+        let mut all = self.put_latencies.clone();
+        all.add(&self.get_latencies).expect("both have the same bounds");
         all
     }
 
     /// Successful requests per second.
-    pub fn per_second(&self) -> f64 {
-        self.done_in_window as f64 / self.seconds()
+    pub fn requests_per_second(&self) -> f64 {
+        self.done_in_window as f64 / self.window_seconds()
     }
 
     /// Throughput of keys and values in kbit/s.
     pub fn kbps(&self) -> f64 {
-        self.bytes_in_window as f64 * 8.0 / 1000.0 / self.seconds()
+        self.bytes_in_window as f64 * 8.0 / 1000.0 / self.window_seconds()
     }
 
     /// Microseconds of CPU time per successful request: of the load generator, and of the servers if known.
@@ -110,7 +110,7 @@ impl Measurement {
         (per_request(self.cpu_time.client), self.cpu_time.servers.map(per_request))
     }
 
-    fn seconds(&self) -> f64 {
+    fn window_seconds(&self) -> f64 {
         self.window.0.max(1) as f64 / 1e9
     }
 }

@@ -22,16 +22,16 @@ mod report;
 mod csv;
 pub mod local;
 
-pub use probe::{disk, put};
+pub use probe::{measure_disk, measure_puts};
 
 use crate::{
-    connection::{check_ports, client_options, endpoints},
+    connection::{client_options, endpoints, probe_endpoints},
     exit::{CommandError, Exit},
     options::Global,
 };
 use arguments::{BenchRun, BenchSweep, LoadOptions};
 use background::BackgroundLoad;
-use cpu::Servers;
+use cpu::ServerProcesses;
 use csv::CsvFiles;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use iosdb_core::{Nanos, client::ClientOptions};
@@ -53,14 +53,14 @@ pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
     with_cluster(global, &bench.load, |target| {
         let servers = &target.servers;
         let mut csv_files = bench.load.csv.as_deref().map(CsvFiles::open).transpose()?;
-        let plan = plan(global, &bench.load, &workload, target, bench.clients, bench.rate);
+        let plan = build_plan(global, &bench.load, &workload, target, bench.clients, bench.rate);
         let background = background_load(bench, &workload);
         let background_client = background
             .map(|background| background::BackgroundClient::start(background, &target.endpoints, &target.client))
             .transpose()?;
         let run = run_once(plan, servers, csv_files.as_mut())?;
         let background_result = background_client.map(background::BackgroundClient::stop).transpose()?;
-        report::run(global, &run.0, servers, &run.1, background_result.as_ref())?;
+        report::print_run(global, &run.0, servers, &run.1, background_result.as_ref())?;
         ensure_measured(&[run])
     })
 }
@@ -91,18 +91,18 @@ pub fn sweep(global: &Global, bench: &BenchSweep) -> Result<Exit, CommandError> 
         let mut csv_files = bench.load.csv.as_deref().map(CsvFiles::open).transpose()?;
         let mut runs = Vec::new();
         for clients in (bench.clients_min..=bench.clients_max).step_by(bench.clients_step as usize) {
-            let plan = plan(global, &bench.load, &workload, target, clients, None);
+            let plan = build_plan(global, &bench.load, &workload, target, clients, None);
             runs.push(run_once(plan, servers, csv_files.as_mut())?);
         }
-        report::sweep(global, servers, &runs)?;
+        report::print_sweep(global, servers, &runs)?;
         ensure_measured(&runs)
     })
 }
 
 /// The cluster to measure, and the options of its clients.
-struct Target {
+struct TargetCluster {
     endpoints: Vec<String>,
-    servers: Servers,
+    servers: ServerProcesses,
     client: ClientOptions,
 }
 
@@ -110,29 +110,30 @@ struct Target {
 fn with_cluster(
     global: &Global,
     load: &LoadOptions,
-    measure: impl FnOnce(&Target) -> Result<Exit, CommandError>,
+    measure: impl FnOnce(&TargetCluster) -> Result<Exit, CommandError>,
 ) -> Result<Exit, CommandError> {
     // The benchmark's clients imitate applications, which identify themselves only by the name of their executable. An
     // empty `program` selects that name. Other commands of `ios` also send the login and the host name.
     let client = ClientOptions { program: String::new(), ..client_options() };
-    if local::is_needed(global) {
+    if local::needs_temporary_cluster(global) {
         let directory = TempDir::create(&load.data)?;
         let cluster = local::start(&Addresses::with_free_ports(load.nodes)?, Persistence::default(), &directory)?;
-        let outcome = measure(&Target { endpoints: cluster.endpoints(), servers: Servers::of(&cluster), client });
+        let outcome =
+            measure(&TargetCluster { endpoints: cluster.endpoints(), servers: ServerProcesses::of(&cluster), client });
         cluster.stop()?;
         return outcome;
     }
     let endpoints = endpoints(global)?;
-    check_ports(&endpoints)?;
-    let servers = Servers::find(&endpoints);
-    measure(&Target { endpoints, servers, client })
+    probe_endpoints(&endpoints)?;
+    let servers = ServerProcesses::find(&endpoints);
+    measure(&TargetCluster { endpoints, servers, client })
 }
 
-fn plan(
+fn build_plan(
     global: &Global,
     load: &LoadOptions,
     workload: &Workload,
-    target: &Target,
+    target: &TargetCluster,
     clients: u32,
     rate: Option<u64>,
 ) -> Plan {
@@ -152,7 +153,7 @@ fn plan(
 /// Runs one plan with a progress bar, and appends the result to the CSV files.
 fn run_once(
     plan: Plan,
-    servers: &Servers,
+    servers: &ServerProcesses,
     mut csv_files: Option<&mut CsvFiles>,
 ) -> Result<(Plan, Measurement), CommandError> {
     let bar = progress_bar(plan.clients);
@@ -163,7 +164,12 @@ fn run_once(
     bar.finish_and_clear();
     let measurement = measurement?;
     if let Some(csv_files) = csv_files {
-        csv_files.append_run(plan.clients, measurement.window, measurement.per_second(), measurement.kbps())?;
+        csv_files.append_run(
+            plan.clients,
+            measurement.window,
+            measurement.requests_per_second(),
+            measurement.kbps(),
+        )?;
     }
     Ok((plan, measurement))
 }
@@ -179,7 +185,7 @@ fn progress_bar(clients: u32) -> ProgressBar {
 
 /// Fails if a run had no successful request, because such a run has measured nothing.
 fn ensure_measured(runs: &[(Plan, Measurement)]) -> Result<Exit, CommandError> {
-    match runs.iter().find(|(_, measurement)| measurement.done() == 0) {
+    match runs.iter().find(|(_, measurement)| measurement.done_count() == 0) {
         Some((plan, _)) => {
             Err(CommandError::new(Exit::Error, format!("no request succeeded with {} clients", plan.clients)))
         }

@@ -74,7 +74,7 @@ impl Workload {
             (None, Some(requests)) => Length::Requests(requests),
             (None, None) => workload.length,
         };
-        let digits = workload.digits();
+        let digits = workload.key_digits();
         if workload.key_size < digits {
             let Self { keys, key_size, .. } = workload;
             let message = format!("{keys} distinct keys need a key size of at least {digits} bytes, not {key_size}");
@@ -109,7 +109,7 @@ impl Workload {
     }
 
     /// The number of digits needed to make all keys distinct.
-    fn digits(&self) -> usize {
+    fn key_digits(&self) -> usize {
         (self.keys - 1).to_string().len()
     }
 }
@@ -136,7 +136,7 @@ pub struct RequestGenerator {
 
 impl RequestGenerator {
     pub fn new(workload: &Workload) -> Self {
-        let digits = workload.digits();
+        let digits = workload.key_digits();
         let mut key = vec![b'0'; workload.key_size];
         let prefix_length = PREFIX.len().min(workload.key_size - digits);
         key[..prefix_length].copy_from_slice(&PREFIX[..prefix_length]);

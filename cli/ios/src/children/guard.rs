@@ -1,13 +1,13 @@
 //! The guard process: runs one command, and terminates it on time even if the guard's parent is suspended or killed.
 
 use super::{
-    CommandEvent, CommandExit, Deadline, Policy, Request, exit_code, program, read_messages,
+    CommandEvent, CommandExit, Deadline, GuardRequest, TerminationPolicy, exit_code, program, read_messages,
     tree::{self, Process},
     write_message,
 };
 use crate::{
     exit::{CommandError, Exit},
-    process::{output::notice, signals},
+    process::{output::print_notice, signals},
 };
 use iosdb_core::{Nanos, Time};
 use iosdb_net::{
@@ -44,7 +44,7 @@ const HAS_SUBREAPER: bool = cfg!(target_os = "linux");
 
 struct Guard {
     socket: UnixStream,
-    policy: Policy,
+    policy: TerminationPolicy,
     deadline: Deadline,
     clock: Clock,
     command: Pid,
@@ -59,16 +59,16 @@ struct Guard {
 
 pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     let usage_error = || CommandError::new(Exit::Usage, "`ios guard` is started by `ios lock`, not by hand");
-    let (socket, stdin) = connect().ok_or_else(usage_error)?;
+    let (socket, stdin) = connect_to_parent().ok_or_else(usage_error)?;
     let mut requests = read_messages(socket.try_clone().map_err(|error| CommandError::system("copy a socket", error))?);
-    let Some(Request::Start(policy, deadline)) = requests.next() else { return Err(usage_error()) };
+    let Some(GuardRequest::Start(policy, deadline)) = requests.next() else { return Err(usage_error()) };
     // A service manager signals all processes of a service. The guard catches those signals, because it has to outlive
     // the command.
     let (sender, events) = channel();
     let wake = sender.clone();
-    signals::handle(&[&signals::FORWARDED[..], &[SIGCHLD]].concat(), move |_| drop(wake.send(None)))?;
+    signals::spawn_handler(&[&signals::FORWARDED_SIGNALS[..], &[SIGCHLD]].concat(), move |_| drop(wake.send(None)))?;
     // The end of the stream of requests means that the parent has exited. The guard treats that as a stop request.
-    let mut requests = requests.chain([Request::Stop { grace: policy.grace }]);
+    let mut requests = requests.chain([GuardRequest::Stop { grace: policy.grace }]);
     let read = move || requests.try_for_each(|request| sender.send(Some(request)));
     thread::Builder::new().spawn(read).map_err(|error| CommandError::system("start a thread", error))?;
     setsid().map_err(|error| CommandError::system("leave the terminal", error))?;
@@ -78,7 +78,7 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     // The command stays in the guard's process group. In a new group the command would be the group leader. That would
     // break a command of the form `setsid PROGRAM`: if `setsid` is a group leader, it forks, and the parent process
     // exits at once.
-    let child = program::tied_to_parent(&command[0], Signal::KILL, Purpose::UserCommand)?
+    let child = program::command_tied_to_parent(&command[0], Signal::KILL, Purpose::UserCommand)?
         .args(&command[1..])
         .stdin(stdin)
         .spawn();
@@ -108,7 +108,7 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
 }
 
 /// Returns the socket to the parent, and the standard input for the command.
-fn connect() -> Option<(UnixStream, OwnedFd)> {
+fn connect_to_parent() -> Option<(UnixStream, OwnedFd)> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -122,7 +122,7 @@ fn connect() -> Option<(UnixStream, OwnedFd)> {
 impl Guard {
     /// Returns when the command and its descendants have exited. If the policy allows daemons, descendants may keep
     /// running. A `None` event only wakes the guard.
-    fn supervise(&mut self, events: &Receiver<Option<Request>>) {
+    fn supervise(&mut self, events: &Receiver<Option<GuardRequest>>) {
         let mut linger_until = None;
         loop {
             let has_no_children = self.reap();
@@ -136,14 +136,14 @@ impl Guard {
                 && self.stop_deadline.is_none()
                 && *linger_until.get_or_insert(now + self.policy.grace.min(LINGER_MAX)) <= now
             {
-                let leftovers = tree::describe(&tree::descendants(&[]));
+                let leftovers = tree::describe_processes(&tree::descendants(&[]));
                 self.stop(self.policy.grace);
-                self.notice(format!("the command has ended; ending what it has left running: {leftovers}"));
+                self.send_notice(format!("the command has ended; ending what it has left running: {leftovers}"));
             }
             if self.deadline.terminate_at <= now {
                 self.deadline.terminate_at = Time::NEVER;
-                self.interrupt();
-                self.notice("the lock was not refreshed in time; the command gets SIGTERM".to_owned());
+                self.send_sigterm();
+                self.send_notice("the lock was not refreshed in time; the command gets SIGTERM".to_owned());
             }
             let kill_at = self.deadline.kill_at.min(self.stop_deadline.unwrap_or(Time::NEVER));
             if kill_at <= now {
@@ -151,10 +151,10 @@ impl Guard {
             }
             let wake_at = kill_at.min(self.deadline.terminate_at).min(now + SUSPEND_CHECK_INTERVAL);
             match events.recv_timeout(until(self.clock.now(), wake_at)) {
-                Ok(Some(Request::Extend(deadline))) => self.deadline = deadline,
-                Ok(Some(Request::Signal(signal))) => self.forward(signal),
-                Ok(Some(Request::Stop { grace })) => self.stop(grace),
-                Ok(Some(Request::Start(..)) | None) | Err(_) => {}
+                Ok(Some(GuardRequest::Extend(deadline))) => self.deadline = deadline,
+                Ok(Some(GuardRequest::Signal(signal))) => self.forward_signal(signal),
+                Ok(Some(GuardRequest::Stop { grace })) => self.stop(grace),
+                Ok(Some(GuardRequest::Start(..)) | None) | Err(_) => {}
             }
         }
     }
@@ -179,16 +179,16 @@ impl Guard {
     /// Forwards a signal. Termination signals and SIGWINCH go to all processes of the command, as if a terminal or
     /// systemd had sent them. Other signals go only to the command itself, because they can kill helpers that do not
     /// expect them.
-    fn forward(&mut self, number: i32) {
+    fn forward_signal(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
         if number == SIGTERM {
             self.sigterm_sent_at = Some(self.clock.now());
         }
         if number == SIGWINCH {
-            signal_all(&[signal]);
-        } else if signals::STOP.contains(&number) {
+            signal_descendants(&[signal]);
+        } else if signals::STOP_SIGNALS.contains(&number) {
             // A suspended process cannot handle a signal, so SIGCONT follows.
-            signal_all(&[signal, Signal::CONT]);
+            signal_descendants(&[signal, Signal::CONT]);
         } else if self.exit_code.is_none() {
             let _ = kill_process(self.command, signal).and_then(|()| kill_process(self.command, Signal::CONT));
         }
@@ -197,15 +197,15 @@ impl Guard {
     fn stop(&mut self, grace: Nanos) {
         let kill_at = self.clock.now() + grace;
         self.stop_deadline = Some(self.stop_deadline.map_or(kill_at, |previous| previous.min(kill_at)));
-        self.interrupt();
+        self.send_sigterm();
     }
 
     /// Sends SIGTERM, unless one was sent within the last grace period: many programs treat a second one as a request
     /// to skip their cleanup.
-    fn interrupt(&mut self) {
+    fn send_sigterm(&mut self) {
         self.was_interrupted |= self.exit_code.is_none();
         if self.sigterm_sent_at.is_none_or(|sent_at| sent_at + self.policy.grace < self.clock.now()) {
-            self.forward(SIGTERM);
+            self.forward_signal(SIGTERM);
         }
     }
 
@@ -217,13 +217,13 @@ impl Guard {
         let report = |survivors: String| {
             let event = CommandEvent::Survivors(survivors.clone());
             if socket.and_then(|socket| write_message(&socket, &event)).is_err() {
-                notice(format_args!("ios: still running after SIGKILL: {survivors}"));
+                print_notice(format_args!("ios: still running after SIGKILL: {survivors}"));
             }
         };
-        tree::kill_all(&[], |_| self.reap(), report);
+        tree::kill_descendants(&[], |_| self.reap(), report);
     }
 
-    fn notice(&self, text: String) {
+    fn send_notice(&self, text: String) {
         // The write fails only if the parent has exited, and then the notice has no reader.
         let _ = write_message(&self.socket, &CommandEvent::Notice(text));
     }
@@ -231,7 +231,7 @@ impl Guard {
 
 /// Sends the signals to all descendants. Errors are ignored, because a process may have exited. A process that cannot
 /// be signalled is reported later, when it survives SIGKILL.
-fn signal_all(signals: &[Signal]) {
+fn signal_descendants(signals: &[Signal]) {
     for Process { pid, .. } in tree::descendants(&[]) {
         signals.iter().for_each(|signal| _ = kill_process(pid, *signal));
     }

@@ -75,12 +75,14 @@ pub enum InternalCommand {
 pub fn run(command: &InternalCommand) -> Result<Exit, CommandError> {
     match command {
         InternalCommand::Guard { command } => guard::run(command),
-        InternalCommand::Tie { parent, signal, command } => Err(program::exec(*parent, *signal, command)),
+        InternalCommand::Tie { parent, signal, command } => {
+            Err(program::exec_tied_to_parent(*parent, *signal, command))
+        }
     }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Policy {
+pub struct TerminationPolicy {
     /// The grace period between SIGTERM and SIGKILL. It applies when the guard's parent has exited, and it also applies
     /// to processes that the command has left behind.
     pub grace: Nanos,
@@ -101,8 +103,8 @@ impl Deadline {
 
 /// A message to the guard.
 #[derive(Debug, Serialize, Deserialize)]
-enum Request {
-    Start(Policy, Deadline),
+enum GuardRequest {
+    Start(TerminationPolicy, Deadline),
     Extend(Deadline),
     Signal(i32),
     Stop { grace: Nanos },
@@ -115,7 +117,7 @@ pub enum CommandEvent {
     Notice(String),
     /// These processes are still running after SIGKILL.
     Survivors(String),
-    /// The command has exited. Its descendants have exited too, unless [`Policy::allows_daemons`] is set.
+    /// The command has exited. Its descendants have exited too, unless [`TerminationPolicy::allows_daemons`] is set.
     Ended(CommandExit),
 }
 
@@ -131,15 +133,15 @@ pub struct CommandExit {
 /// A validated command that can be started later.
 pub struct Launcher {
     command: Vec<OsString>,
-    policy: Policy,
+    policy: TerminationPolicy,
     directory: Option<PathBuf>,
     cluster_variables: Vec<(&'static str, OsString)>,
 }
 
 impl Launcher {
-    pub fn new(global: &Global, command: &[OsString], policy: Policy) -> Result<Self, CommandError> {
-        program::check(&command[0])?;
-        tree::check()?;
+    pub fn new(global: &Global, command: &[OsString], policy: TerminationPolicy) -> Result<Self, CommandError> {
+        program::check_runnable(&command[0])?;
+        tree::check_proc_namespace()?;
         if !policy.allows_daemons {
             tree::adopt_orphans()?;
         }
@@ -168,7 +170,7 @@ impl Launcher {
         send_stdin(&socket).map_err(to_error)?;
         let event_socket = socket.try_clone().map_err(to_error)?;
         let command = GuardedCommand { socket };
-        command.request(&Request::Start(self.policy, deadline));
+        command.send_request(&GuardRequest::Start(self.policy, deadline));
         let mut guard = child::command(program::own_path()?, Purpose::UserCommand);
         guard.args(["guard", "--"]).args(&self.command).stdin(OwnedFd::from(guard_end));
         guard.envs(self.cluster_variables.iter().chain(environment).map(|(name, value)| (name, value)));
@@ -192,20 +194,20 @@ pub struct GuardedCommand {
 }
 
 impl GuardedCommand {
-    pub fn extend(&self, deadline: Deadline) {
-        self.request(&Request::Extend(deadline));
+    pub fn extend_deadline(&self, deadline: Deadline) {
+        self.send_request(&GuardRequest::Extend(deadline));
     }
 
     pub fn signal(&self, signal: i32) {
-        self.request(&Request::Signal(signal));
+        self.send_request(&GuardRequest::Signal(signal));
     }
 
     /// Sends SIGTERM now, and SIGKILL after `grace` or at the deadline, whichever comes first.
     pub fn stop(&self, grace: Nanos) {
-        self.request(&Request::Stop { grace });
+        self.send_request(&GuardRequest::Stop { grace });
     }
 
-    fn request(&self, request: &Request) {
+    fn send_request(&self, request: &GuardRequest) {
         // Errors are ignored: a guard that no longer reads has already terminated the command, or is killing it.
         let _ = write_message(&self.socket, request);
     }
@@ -276,7 +278,7 @@ fn supervise_guard(
                 killed.iter().for_each(|process| _ = waitpid(Some(process.pid), WaitOptions::NOHANG));
                 killed.is_empty()
             };
-            tree::kill_all(spared, reap, |survivors| notify(CommandEvent::Survivors(survivors)));
+            tree::kill_descendants(spared, reap, |survivors| notify(CommandEvent::Survivors(survivors)));
         }
         let notice = format!("the command has ended, because its guard process has ended with exit code {code}");
         notify(CommandEvent::Notice(notice));

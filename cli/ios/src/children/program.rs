@@ -36,14 +36,14 @@ pub fn own_path() -> Result<PathBuf, CommandError> {
 ///
 /// The parent-death signal has to be requested between `fork` and `exec`, where only unsafe code can run. So the
 /// program is started through `ios tie`, which requests the signal.
-pub fn tied_to_parent(program: &OsStr, signal: Signal, purpose: Purpose) -> Result<Command, CommandError> {
+pub fn command_tied_to_parent(program: &OsStr, signal: Signal, purpose: Purpose) -> Result<Command, CommandError> {
     let mut command = child::command(own_path()?, purpose);
     command.arg("tie").args([process::id().to_string(), signal.as_raw().to_string()]).arg("--").arg(program);
     Ok(command)
 }
 
-/// Implements `ios tie` for [`tied_to_parent`]. Returns only if the command cannot be run.
-pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
+/// Implements `ios tie` for [`command_tied_to_parent`]. Returns only if the command cannot be run.
+pub fn exec_tied_to_parent(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(Signal::from_named_raw(signal)) {
         return CommandError::system("request the parent-death signal", error);
@@ -54,12 +54,12 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     }
     // The parent has already chosen the environment.
     let error = child::command(&command[0], Purpose::Continuation).args(&command[1..]).exec();
-    cannot_run(command[0].display(), &error)
+    cannot_run_error(command[0].display(), &error)
 }
 
 /// Fails if a program cannot be run. Without this early check, a process that waits for a lock before it runs the
 /// program would notice the problem only when it gets the lock.
-pub fn check(program: &OsStr) -> Result<(), CommandError> {
+pub fn check_runnable(program: &OsStr) -> Result<(), CommandError> {
     let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
         true => vec![program.into()],
         false => {
@@ -88,7 +88,7 @@ pub fn check(program: &OsStr) -> Result<(), CommandError> {
 }
 
 fn check_file(path: &Path) -> Result<(), CommandError> {
-    check_executable(path).map_err(|error| cannot_run(path.display(), &error))?;
+    check_executable(path).map_err(|error| cannot_run_error(path.display(), &error))?;
     // Read errors are ignored, because a program can be executable without being readable.
     let mut head = Vec::new();
     let _ = File::open(path).and_then(|file| file.take(SHEBANG_BYTES_MAX).read_to_end(&mut head));
@@ -97,7 +97,7 @@ fn check_file(path: &Path) -> Result<(), CommandError> {
         return Ok(());
     };
     check_executable(Path::new(OsStr::from_bytes(interpreter))).map_err(|error| {
-        cannot_run(format_args!("{}, the interpreter of {}", interpreter.escape_ascii(), path.display()), &error)
+        cannot_run_error(format_args!("{}, the interpreter of {}", interpreter.escape_ascii(), path.display()), &error)
     })
 }
 
@@ -109,7 +109,7 @@ fn check_executable(path: &Path) -> io::Result<()> {
 }
 
 /// The error for a program that cannot be run, with the exit code that a shell would use.
-fn cannot_run(program: impl std::fmt::Display, error: &io::Error) -> CommandError {
+fn cannot_run_error(program: impl std::fmt::Display, error: &io::Error) -> CommandError {
     let exit = if error.kind() == ErrorKind::NotFound { Exit::CommandNotFound } else { Exit::CannotRun };
     CommandError::new(exit, format!("cannot run {program}: {error}"))
 }

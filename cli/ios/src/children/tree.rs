@@ -38,7 +38,7 @@ impl Process {
 
 /// Fails unless `/proc` belongs to the PID namespace of this process. Descendants are looked up in `/proc`, and that of
 /// another namespace would list the wrong processes.
-pub fn check() -> Result<(), CommandError> {
+pub fn check_proc_namespace() -> Result<(), CommandError> {
     let shows_self = fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == &*std::process::id().to_string());
     if cfg!(target_os = "linux") && !shows_self {
         let reason = "/proc does not show this process; mount it with: mount -t proc proc /proc";
@@ -65,19 +65,19 @@ pub fn descendants(spared: &[Process]) -> Vec<Process> {
     for process in processes.filter(|process| spared.iter().all(|spared| spared.pid != process.pid)) {
         children_by_parent.entry(process.parent).or_default().push(process);
     }
-    let mut found = children_by_parent.remove(&std::process::id().cast_signed()).unwrap_or_default();
+    let mut descendants = children_by_parent.remove(&std::process::id().cast_signed()).unwrap_or_default();
     let mut next = 0;
-    while let Some(parent) = found.get(next).map(|process| process.pid.as_raw_pid()) {
-        found.extend(children_by_parent.remove(&parent).unwrap_or_default());
+    while let Some(parent) = descendants.get(next).map(|process| process.pid.as_raw_pid()) {
+        descendants.extend(children_by_parent.remove(&parent).unwrap_or_default());
         next += 1;
     }
-    found
+    descendants
 }
 
 /// Kills descendants in rounds, until `reap` returns true. `reap` receives the processes of the latest round. After
 /// [`KILL_TIMEOUT`], `report` is called once with the survivors: processes of another user, or ones that hang in the
 /// kernel.
-pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, report: impl FnOnce(String)) {
+pub fn kill_descendants(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, report: impl FnOnce(String)) {
     let mut clock = Clock::default();
     let report_at = clock.now() + KILL_TIMEOUT;
     let mut report = Some(report);
@@ -88,7 +88,7 @@ pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, re
             return;
         }
         if let Some(report) = report.take_if(|_| report_at <= clock.now()) {
-            report(describe(&processes));
+            report(describe_processes(&processes));
         }
         #[expect(clippy::disallowed_methods, reason = "SIGCHLD covers only children, so descendants are polled")]
         thread::sleep(if report.is_some() { KILL_INTERVAL } else { SURVIVOR_INTERVAL });
@@ -96,7 +96,7 @@ pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, re
 }
 
 /// Lists processes for a message, such as `sleep (pid 17), ssh (pid 18)`.
-pub fn describe(processes: &[Process]) -> String {
+pub fn describe_processes(processes: &[Process]) -> String {
     let name = |process: &Process| format!("{} (pid {})", process.name.escape_debug(), process.pid.as_raw_pid());
     let names = processes.iter().take(LISTED_PROCESSES_MAX).map(name).collect::<Vec<_>>().join(", ");
     match processes.len() {

@@ -1,6 +1,6 @@
 //! Validates member addresses before a command accepts them.
 
-use crate::{options::client_tls::at, process::output::notice};
+use crate::{options::client_tls::target_at, process::output::print_notice};
 use iosdb_client::{
     MemberError, WrongPort,
     driver::{Race, RequestError, send_request},
@@ -47,7 +47,7 @@ pub fn warn_about_other_machine(file: &ClusterFile, id: NodeId) {
         && let [local] = local_members(file)[..]
         && local != id
     {
-        notice(format_args!(
+        print_notice(format_args!(
             "warning: this machine has the address of {local}, not that of {id}. To run {local} here, delete the \
              new directory, and use --id {}",
             local.0
@@ -65,7 +65,7 @@ enum Port {
 
 impl Port {
     /// The name of this port's setting in `ios.toml`.
-    fn key(self) -> &'static str {
+    fn setting_name(self) -> &'static str {
         match self {
             Port::Peer => "peer",
             Port::Client => "client",
@@ -83,7 +83,7 @@ impl Port {
 }
 
 /// Probes every address that a change introduces. The error explains why an address is unusable.
-pub fn check_change(membership: &Membership, change: &Change, timeout: Nanos) -> Result<(), String> {
+pub fn check_new_addresses(membership: &Membership, change: &Change, timeout: Nanos) -> Result<(), String> {
     const PORTS: [Port; 3] = [Port::Peer, Port::Client, Port::Etcd];
     let can_probe = LazyCell::new(|| is_in_network_of(membership));
     for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
@@ -92,23 +92,25 @@ pub fn check_change(membership: &Membership, change: &Change, timeout: Nanos) ->
             let is_new =
                 |address: &&String| current.and_then(|voter| port.address_in(&voter.addresses)) != Some(address);
             let Some(address) = port.address_in(addresses).filter(is_new) else { continue };
-            let result = match PORTS
-                .iter()
-                .find(|other| **other != port && other.address_in(addresses) == Some(address))
-            {
-                Some(other) => Err(format!("{id} would use it as its `{}` address too", other.key())),
-                None if !*can_probe => {
-                    notice(format_args!("warning: {address} is not probed: the members' addresses do not work here"));
-                    if matches!(Address::from(address.as_str()), Address::Fixed(_)) {
-                        check_host(membership, *id, port, address)
-                    } else {
-                        Ok(())
+            let result =
+                match PORTS.iter().find(|other| **other != port && other.address_in(addresses) == Some(address)) {
+                    Some(other) => Err(format!("{id} would use it as its `{}` address too", other.setting_name())),
+                    None if !*can_probe => {
+                        print_notice(format_args!(
+                            "warning: {address} is not probed: the members' addresses do not work here"
+                        ));
+                        if matches!(Address::from(address.as_str()), Address::Fixed(_)) {
+                            check_host(membership, *id, port, address)
+                        } else {
+                            Ok(())
+                        }
                     }
-                }
-                None => check_host(membership, *id, port, address)
-                    .and_then(|()| check_port(membership, *id, port, address, timeout)),
-            };
-            result.map_err(|reason| format!("{address} cannot be the `{}` address of {id}: {reason}", port.key()))?;
+                    None => check_host(membership, *id, port, address)
+                        .and_then(|()| check_port(membership, *id, port, address, timeout)),
+                };
+            result.map_err(|reason| {
+                format!("{address} cannot be the `{}` address of {id}: {reason}", port.setting_name())
+            })?;
         }
     }
     Ok(())
@@ -122,8 +124,11 @@ fn is_in_network_of(membership: &Membership) -> bool {
         membership.voters.values().filter_map(|voter| voter.addresses.client.clone()).collect();
     let own_cluster = membership.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     let mut race = Race::new(addresses, move |address| {
-        let response = send_request(at(address), &ClientRequest::new(0, Body::Members), NETWORK_CHECK_TIMEOUT);
-        matches!(response, Ok(ClientResponse::Members { cluster, .. }) if cluster.map(|remote| remote.id) == own_cluster)
+        let response = send_request(target_at(address), &ClientRequest::new(0, Body::Members), NETWORK_CHECK_TIMEOUT);
+        matches!(
+            response,
+            Ok(ClientResponse::Members { cluster, .. }) if cluster.map(|remote| remote.id) == own_cluster
+        )
     });
     race.finish_within(NETWORK_CHECK_TIMEOUT);
     race.filter(|(_, is_member)| *is_member).nth(usize::from(membership.voters.len() > 2)).is_some()
@@ -154,7 +159,7 @@ fn check_host(membership: &Membership, id: NodeId, port: Port, address: &str) ->
 /// existing member, which listens at its new address only after a restart.
 fn check_port(membership: &Membership, id: NodeId, port: Port, address: &str, timeout: Nanos) -> Result<(), String> {
     let cluster = membership.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
-    match send_request(at(address), &ClientRequest::new(0, Body::Members), timeout.max(TIMEOUT)) {
+    match send_request(target_at(address), &ClientRequest::new(0, Body::Members), timeout.max(TIMEOUT)) {
         Ok(ClientResponse::Members { cluster: Some(remote), .. })
             if cluster.is_some_and(|own_cluster| own_cluster != remote.id) =>
         {

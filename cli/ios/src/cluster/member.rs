@@ -3,19 +3,19 @@
 
 use crate::{
     cluster::{
-        address_checks::check_change,
+        address_checks::check_new_addresses,
         placement::{NewPlacement, Set},
         print_epoch,
     },
     exit::{CommandError, Exit},
-    options::{Format, Global, address, node},
-    process::output::{columns, data, line, notice},
+    options::{Format, Global, parse_address, parse_node_id},
+    process::output::{format_table, print_bytes, print_line, print_notice},
 };
 use clap::{ArgGroup, Args, Subcommand};
 use iosdb_admin::{
-    edits::{describe, short_nonce},
+    edits::{describe, short_directory_id},
     members::query_all,
-    survival::{check_survival, shortfall},
+    survival::{check_survival, fault_tolerance_loss},
 };
 use iosdb_core::{
     Addresses, Change, Edit, Index, Membership, MembershipEntry, Nanos, NodeId, NodeSet, Placement, QuorumSpec,
@@ -58,7 +58,7 @@ pub enum MemberCommand {
     #[command(before_help = "Example:\n  ios member replace 2")]
     Replace {
         /// Id of the member
-        #[arg(value_name = "ID", value_parser = node)]
+        #[arg(value_name = "ID", value_parser = parse_node_id)]
         id: NodeId,
     },
     /// Tell members and clients that a member has new addresses
@@ -78,7 +78,7 @@ pub enum MemberCommand {
 #[derive(Args, Clone, Debug)]
 pub struct Members {
     /// Ids of the members
-    #[arg(required = true, value_name = "ID", value_parser = node)]
+    #[arg(required = true, value_name = "ID", value_parser = parse_node_id)]
     ids: Vec<NodeId>,
     /// The new quorum system. Required if the current one has weights, a grid or explicit sets
     #[arg(long, value_name = "SYSTEM")]
@@ -88,7 +88,7 @@ pub struct Members {
 #[derive(Args, Clone, Debug)]
 pub struct Reserve {
     /// Ids of the new members
-    #[arg(required = true, value_name = "ID", value_parser = node)]
+    #[arg(required = true, value_name = "ID", value_parser = parse_node_id)]
     ids: Vec<NodeId>,
     /// Their address for other members, in which `{id}` stands for the id
     #[arg(long, value_name = "HOST:PORT")]
@@ -104,16 +104,16 @@ pub struct Reserve {
 #[command(group = ArgGroup::new("addresses").required(true).multiple(true))]
 pub struct Move {
     /// Id of the member
-    #[arg(value_name = "ID", value_parser = node)]
+    #[arg(value_name = "ID", value_parser = parse_node_id)]
     id: NodeId,
     /// Its address for other members
-    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = parse_address)]
     peer: Option<String>,
     /// Its address for clients
-    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = parse_address)]
     client: Option<String>,
     /// Its address for clients of etcd
-    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = parse_address)]
     etcd: Option<String>,
     /// Accept addresses that do not work from this machine, such as those of a machine that is not up yet
     #[arg(long)]
@@ -123,16 +123,16 @@ pub struct Move {
 pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandError> {
     let mut operator = global.cluster().operator()?;
     let timeout = global.cluster().member_timeout();
-    operator.on_wait(|reason| notice(format_args!("waiting, up to --timeout: {reason}")));
+    operator.on_wait(|reason| print_notice(format_args!("waiting, up to --timeout: {reason}")));
     let (edit, force) = match command.clone() {
         MemberCommand::Ls => return list(global, &operator.membership()?),
-        MemberCommand::Reserve(reserve) => (reserve.edit(global, &operator.membership()?)?, false),
+        MemberCommand::Reserve(reserve) => (reserve.to_edit(global, &operator.membership()?)?, false),
         MemberCommand::Add { members, placement, force } => {
-            let edit = Edit { add: members.ids(), ..members.edit() };
+            let edit = Edit { add: members.ids(), ..members.to_edit() };
             (placement.apply(global, &operator.membership_for(&edit)?, edit)?, force)
         }
-        MemberCommand::Set(set) => (set.edit(&operator.membership()?)?, false),
-        MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
+        MemberCommand::Set(set) => (set.to_edit(&operator.membership()?)?, false),
+        MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.to_edit() }, false),
         MemberCommand::Replace { id } => (Edit { replace: NodeSet::only(id), ..Edit::default() }, false),
         MemberCommand::Move(Move { id, peer, client, etcd, .. }) => (
             Edit { moves: [(id, Addresses { peer, client, etcd, ..Addresses::default() })].into(), ..Edit::default() },
@@ -141,45 +141,46 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     };
     let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
     let may_survive_less = !matches!(command, MemberCommand::Set(Set { force: false, .. }));
-    let check_addresses = |membership: &Membership, change: &Change| match check_change(membership, change, timeout) {
-        // With `--force`, a failed address check causes only a warning. The same holds when a member's data directory
-        // is replaced, because the cluster needs the new one to regain its redundancy.
-        Err(reason) if is_forced || !edit.replace.is_empty() => {
-            notice(format_args!("warning: {reason}"));
-            Ok(())
-        }
-        result => result.map_err(|reason| format!("{reason}. If the address is correct anyway, add --force")),
-    };
+    let check_addresses =
+        |membership: &Membership, change: &Change| match check_new_addresses(membership, change, timeout) {
+            // With `--force`, a failed address check causes only a warning. The same holds when a member's data
+            // directory is replaced, because the cluster needs the new one to regain its redundancy.
+            Err(reason) if is_forced || !edit.replace.is_empty() => {
+                print_notice(format_args!("warning: {reason}"));
+                Ok(())
+            }
+            result => result.map_err(|reason| format!("{reason}. If the address is correct anyway, add --force")),
+        };
     let outcome = operator.change_if(&edit, force, |membership, change| {
         check_survival(membership, change, may_survive_less).and_then(|()| check_addresses(membership, change))
     })?;
     // Only warn if the cluster now survives fewer failures, because a removal is often necessary anyway, for example
     // that of a dead member.
-    if let Some(reason) = shortfall(&outcome.before, &outcome.after.as_change()) {
-        notice(format_args!("warning: {}; see `ios quorum`", reason.replace("would", "will")));
+    if let Some(reason) = fault_tolerance_loss(&outcome.before, &outcome.after.as_change()) {
+        print_notice(format_args!("warning: {}; see `ios quorum`", reason.replace("would", "will")));
     }
     if global.output == Some(Format::Json) {
         let Membership { in_force, .. } = &outcome.after;
-        let members = rows(&outcome.after, &BTreeMap::new()).map(|row| row.json());
+        let members = member_rows(&outcome.after, &BTreeMap::new()).map(|row| row.to_json());
         let members: Vec<_> = members.collect();
-        line(serde_json::json!({ "epoch": in_force.epoch.0, "first": in_force.first.0, "members": members }))?;
+        print_line(serde_json::json!({ "epoch": in_force.epoch.0, "first": in_force.first.0, "members": members }))?;
         return Ok(Exit::Ok);
     }
-    describe(&edit, &outcome).into_iter().try_for_each(line)?;
+    describe(&edit, &outcome).into_iter().try_for_each(print_line)?;
     print_epoch(&outcome.after.in_force)?;
     if let MemberCommand::Move(Move { id, .. }) = command
         && outcome.before.in_force != outcome.after.in_force
     {
-        notice(format_args!("if {id} still listens on its old addresses, edit its configuration and restart it"));
+        print_notice(format_args!("if {id} still listens on its old addresses, edit its configuration and restart it"));
     }
     Ok(Exit::Ok)
 }
 
 impl Reserve {
-    fn edit(&self, global: &Global, membership: &Membership) -> Result<Edit, CommandError> {
+    fn to_edit(&self, global: &Global, membership: &Membership) -> Result<Edit, CommandError> {
         let mut edit = Edit::default();
         for id in &self.ids {
-            let peer = address(&self.peer.replace("{id}", &id.0.to_string()));
+            let peer = parse_address(&self.peer.replace("{id}", &id.0.to_string()));
             let peer = peer.map_err(|reason| CommandError::new(Exit::Usage, format!("--peer: {reason}")))?;
             if is_wildcard(&peer) {
                 return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
@@ -198,7 +199,7 @@ impl Members {
         self.ids.iter().copied().collect()
     }
 
-    fn edit(&self) -> Edit {
+    fn to_edit(&self) -> Edit {
         Edit { settings: self.quorum.clone().map(Setting::Quorum).into_iter().collect(), ..Edit::default() }
     }
 }
@@ -206,7 +207,7 @@ impl Members {
 // ---- The list.
 
 /// One row of `ios member ls`: a voter, a learner, or a reservation whose member has not joined yet.
-struct Row<'a> {
+struct MemberRow<'a> {
     id: NodeId,
     disk: Option<&'a MembershipEntry>,
     addresses: &'a Addresses,
@@ -222,26 +223,26 @@ fn list(global: &Global, membership: &Membership) -> Result<Exit, CommandError> 
     let voters =
         members.iter().filter_map(|member| member.status()).filter(|status| status.role != ReportedRole::Learner);
     let commit_indexes = voters.map(|status| (status.node, status.commit_index)).collect();
-    let rows = rows(membership, &commit_indexes);
+    let rows = member_rows(membership, &commit_indexes);
     if global.output == Some(Format::Json) {
-        line(rows.map(|row| row.json()).collect::<serde_json::Value>())?;
+        print_line(rows.map(|row| row.to_json()).collect::<serde_json::Value>())?;
     } else {
-        let rows: Vec<Row<'_>> = rows.collect();
+        let rows: Vec<MemberRow<'_>> = rows.collect();
         let heading = ["ID", "DISK", "ROLE", "PEER", "CLIENT", "LAG", "LAST HEARD", "ZONE"];
         let count = heading.len() - usize::from(rows.iter().all(|row| row.placement.zone.is_empty()));
         let rows: Vec<Vec<String>> = rows.iter().map(|row| row.cells()[..count].to_vec()).collect();
-        data(columns(&heading[..count], &rows).as_bytes())?;
+        print_bytes(format_table(&heading[..count], &rows).as_bytes())?;
     }
     Ok(Exit::Ok)
 }
 
 /// One row per voter and learner, sorted by id. `commit_indexes` holds the commit indexes that the voters have
 /// reported.
-fn rows<'a>(
+fn member_rows<'a>(
     membership: &'a Membership,
     commit_indexes: &BTreeMap<NodeId, Index>,
-) -> impl Iterator<Item = Row<'a>> + use<'a> {
-    let row = |id: &NodeId, entry: &'a MembershipEntry, role, commit_index: Option<Index>| Row {
+) -> impl Iterator<Item = MemberRow<'a>> + use<'a> {
+    let row = |id: &NodeId, entry: &'a MembershipEntry, role, commit_index: Option<Index>| MemberRow {
         id: *id,
         disk: Some(entry),
         addresses: &entry.addresses,
@@ -255,7 +256,7 @@ fn rows<'a>(
     let learners =
         membership.learners.iter().map(|(id, entry)| row(id, entry, ReportedRole::Learner.name(), entry.commit_index));
     let reserved = membership.reservations.iter().filter(|(id, _)| !membership.learners.contains_key(id));
-    let reserved = reserved.map(|(id, reservation)| Row {
+    let reserved = reserved.map(|(id, reservation)| MemberRow {
         id: *id,
         disk: None,
         addresses: &reservation.addresses,
@@ -263,16 +264,16 @@ fn rows<'a>(
         placement: membership.placement(*id),
         lag: None,
     });
-    let mut all: Vec<Row<'a>> = voters.chain(learners).chain(reserved).collect();
+    let mut all: Vec<MemberRow<'a>> = voters.chain(learners).chain(reserved).collect();
     all.sort_by_key(|row| row.id);
     all.into_iter()
 }
 
-impl Row<'_> {
+impl MemberRow<'_> {
     fn cells(&self) -> Vec<String> {
         let addresses = self.addresses;
         let silence = self.disk.and_then(|disk| disk.silent);
-        let disk = self.disk.map_or_else(|| "-".to_owned(), |disk| short_nonce(disk.nonce));
+        let disk = self.disk.map_or_else(|| "-".to_owned(), |disk| short_directory_id(disk.nonce));
         let last_contact = silence.map(|silence| match silence.0 / Nanos::secs(1).0 {
             0 => "now".to_owned(),
             seconds @ ..120 => format!("{seconds} s ago"),
@@ -290,7 +291,7 @@ impl Row<'_> {
         [self.id.to_string(), disk, self.placement.qualify(self.role)].into_iter().chain(optional).collect()
     }
 
-    fn json(&self) -> serde_json::Value {
+    fn to_json(&self) -> serde_json::Value {
         let Addresses { peer, client, etcd, .. } = self.addresses;
         let disk = self.disk.map(|entry| entry.nonce.to_string());
         let silent = self.disk.and_then(|entry| entry.silent);

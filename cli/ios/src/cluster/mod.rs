@@ -10,7 +10,7 @@ use crate::{
     connection::with_store,
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::line,
+    process::output::print_line,
 };
 use clap::Subcommand;
 use iosdb_admin::{
@@ -50,10 +50,10 @@ pub enum Cluster {
 
 pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
     match command {
-        Cluster::Show => print(&global.cluster().in_force()?, global),
+        Cluster::Show => print_configuration(&global.cluster().in_force()?, global),
         Cluster::Set { settings, force } => {
-            let changed = edit(global, &Edit { settings: settings.clone(), ..Edit::default() }, *force)?;
-            print(&changed.after.in_force, global)
+            let changed = apply_edit(global, &Edit { settings: settings.clone(), ..Edit::default() }, *force)?;
+            print_configuration(&changed.after.in_force, global)
         }
         Cluster::Upgrade => upgrade(global),
         Cluster::Disarm => disarm(global),
@@ -74,15 +74,15 @@ fn disarm(global: &Global) -> Result<Exit, CommandError> {
         Ok(())
     })?;
     match global.output {
-        Some(Format::Json) => line(serde_json::json!({ "cleared": alarms.len() }))?,
-        _ => line(format_args!("alarms cleared: {}", alarms.len()))?,
+        Some(Format::Json) => print_line(serde_json::json!({ "cleared": alarms.len() }))?,
+        _ => print_line(format_args!("alarms cleared: {}", alarms.len()))?,
     }
     Ok(Exit::Ok)
 }
 
 /// Changes the configuration, and waits until the new one is in force. A change after which the cluster survives fewer
 /// failures is rejected unless `force` is set.
-pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, CommandError> {
+pub fn apply_edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, CommandError> {
     Ok(global
         .cluster()
         .operator()?
@@ -120,30 +120,31 @@ impl From<ChangeError> for CommandError {
 }
 
 fn upgrade(global: &Global) -> Result<Exit, CommandError> {
-    let upgraded = edit(global, &Edit { level: iosdb_core::NEWEST_FEATURE_LEVEL, ..Edit::default() }, false)?.after;
+    let upgraded =
+        apply_edit(global, &Edit { level: iosdb_core::NEWEST_FEATURE_LEVEL, ..Edit::default() }, false)?.after;
     match global.output.unwrap_or(Format::Simple) {
-        Format::Json => line(serde_json::json!({ "level": upgraded.level, "epoch": upgraded.in_force.epoch.0 }))?,
+        Format::Json => print_line(serde_json::json!({ "level": upgraded.level, "epoch": upgraded.in_force.epoch.0 }))?,
         Format::Simple | Format::Table | Format::Wide => {
-            line(format_args!("the cluster has level {}", upgraded.level))?
+            print_line(format_args!("the cluster has level {}", upgraded.level))?
         }
     }
     Ok(Exit::Ok)
 }
 
-fn print(in_force: &InForce, global: &Global) -> Result<Exit, CommandError> {
+fn print_configuration(in_force: &InForce, global: &Global) -> Result<Exit, CommandError> {
     let values = iosdb_config::cluster_values(&in_force.draft);
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {
             let epoch_fields = [("epoch", in_force.epoch.0.into()), ("first", in_force.first.0.into())];
             let values = values.iter().map(|(key, value)| (*key, iosdb_config::to_json(value)));
-            line(serde_json::Value::from_iter(epoch_fields.into_iter().chain(values)))?;
+            print_line(serde_json::Value::from_iter(epoch_fields.into_iter().chain(values)))?;
         }
         Format::Simple | Format::Table | Format::Wide => {
             let pairs: Vec<_> =
                 values.iter().map(|(key, value)| format!("{key}={}", value.trim_matches('"'))).collect();
             // The settings are split over two lines, to fit a terminal.
             let (first_line, second_line) = pairs.split_at(pairs.len() / 2);
-            line(format_args!("{}\n{}", first_line.join(" "), second_line.join(" ")))?;
+            print_line(format_args!("{}\n{}", first_line.join(" "), second_line.join(" ")))?;
             print_epoch(in_force)?;
         }
     }
@@ -151,5 +152,5 @@ fn print(in_force: &InForce, global: &Global) -> Result<Exit, CommandError> {
 }
 
 pub fn print_epoch(InForce { epoch, first, .. }: &InForce) -> Result<(), CommandError> {
-    line(format_args!("epoch {epoch} is in force from index {first} on"))
+    print_line(format_args!("epoch {epoch} is in force from index {first} on"))
 }

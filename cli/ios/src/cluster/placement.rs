@@ -5,9 +5,9 @@ use crate::{
     exit::{CommandError, Exit},
     options::{
         Global,
-        selection::{select, unknown_selector_message},
+        selection::{select_members, unknown_selector_message},
     },
-    process::output::notice,
+    process::output::print_notice,
 };
 use clap::Args;
 use iosdb_client::driver::query_report;
@@ -28,7 +28,7 @@ pub struct NewPlacement {
 #[derive(Args, Clone, Debug)]
 pub struct Set {
     /// A member or a zone, and its role: preferred, voter, tiebreaker or reader. A later argument overrides an earlier
-    #[arg(required = true, value_name = "WHO[=ROLE]", value_parser = assignment)]
+    #[arg(required = true, value_name = "WHO[=ROLE]", value_parser = parse_assignment)]
     members: Vec<(String, Option<ConfiguredRole>)>,
     /// Put all these members into this zone
     #[arg(long, value_parser = iosdb_config::parse_zone)]
@@ -42,12 +42,12 @@ pub struct Set {
 }
 
 /// Parses `WHO[=ROLE]`, where `WHO` selects a member or a zone.
-fn assignment(text: &str) -> Result<(String, Option<ConfiguredRole>), String> {
+fn parse_assignment(text: &str) -> Result<(String, Option<ConfiguredRole>), String> {
     let (selector, role) = text.split_once('=').map_or((text, None), |(selector, role)| (selector, Some(role)));
     Ok((selector.to_owned(), role.map(str::parse).transpose()?))
 }
 
-fn in_zone(zone: &str) -> Addresses {
+fn addresses_in_zone(zone: &str) -> Addresses {
     Addresses { zone: zone.to_owned(), ..Addresses::default() }
 }
 
@@ -61,12 +61,12 @@ impl NewPlacement {
             let address = membership.learners.get(&id)?.addresses.client.as_ref()?;
             let report = query_report(cluster.at(address), cluster.member_timeout());
             let report =
-                report.inspect_err(|error| notice(format_args!("warning: {id} does not tell its role: {error}")));
+                report.inspect_err(|error| print_notice(format_args!("warning: {id} does not tell its role: {error}")));
             Some(report.ok()?.host.configured_role).filter(|role| *role != ConfiguredRole::Voter)
         };
         Ok(match self.role.or(reserved_role).or_else(configured_role) {
             Some(role) => role,
-            None if global.config.is_some() => connection::file(global)?.configuration.role(id),
+            None if global.config.is_some() => connection::read_cluster_file(global)?.configuration.role(id),
             None => ConfiguredRole::Voter,
         })
     }
@@ -75,20 +75,20 @@ impl NewPlacement {
     pub fn apply(&self, global: &Global, membership: &Membership, mut edit: Edit) -> Result<Edit, CommandError> {
         for id in edit.add.iter().filter(|id| !membership.voters.contains_key(id)) {
             edit.roles.insert(id, self.role(global, membership, id)?);
-            edit.moves.extend(self.zone.as_deref().map(|zone| (id, in_zone(zone))));
+            edit.moves.extend(self.zone.as_deref().map(|zone| (id, addresses_in_zone(zone))));
         }
         Ok(edit)
     }
 }
 
 impl Set {
-    pub fn edit(&self, membership: &Membership) -> Result<Edit, CommandError> {
+    pub fn to_edit(&self, membership: &Membership) -> Result<Edit, CommandError> {
         let usage = |message| CommandError::new(Exit::Usage, message);
         let members: BTreeMap<_, _> =
             membership.voters.iter().map(|(id, voter)| (*id, voter.addresses.clone())).collect();
         let mut edit = Edit { settings: Vec::from_iter(self.quorum.clone().map(Setting::Quorum)), ..Edit::default() };
         for (selector, role) in &self.members {
-            let selected = select(selector, &members).map_err(usage)?;
+            let selected = select_members(selector, &members).map_err(usage)?;
             if selected.iter().any(|id| !members.contains_key(&id)) {
                 return Err(usage(unknown_selector_message(selector, &members)));
             }
@@ -97,7 +97,7 @@ impl Set {
             }
             for id in selected.iter() {
                 edit.roles.extend(role.map(|role| (id, role)));
-                edit.moves.extend(self.zone.as_deref().map(|zone| (id, in_zone(zone))));
+                edit.moves.extend(self.zone.as_deref().map(|zone| (id, addresses_in_zone(zone))));
             }
         }
         Ok(edit)

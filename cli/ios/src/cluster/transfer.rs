@@ -4,7 +4,7 @@ use crate::{
     connection::leader::{self, Leader},
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::line,
+    process::output::print_line,
 };
 use iosdb_core::{
     NodeId,
@@ -12,8 +12,8 @@ use iosdb_core::{
 };
 
 pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, CommandError> {
-    match leader::command(global, &Admin::Transfer { to })? {
-        (old_leader, ClientResponse::Done { .. }) => print(successor(old_leader), global),
+    match leader::send_to_leader(global, &Admin::Transfer { to })? {
+        (old_leader, ClientResponse::Done { .. }) => print_leader(query_successor(old_leader), global),
         (_, ClientResponse::Rejected { rejection: Rejection::Deposed { .. }, .. }) => {
             let message =
                 "outcome unknown: the leader stepped down, but no new leader appeared in time; see `ios status`";
@@ -28,18 +28,18 @@ pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, CommandError> {
     }
 }
 
-fn print(leader: Option<NodeId>, global: &Global) -> Result<Exit, CommandError> {
+fn print_leader(leader: Option<NodeId>, global: &Global) -> Result<Exit, CommandError> {
     match global.output.unwrap_or(Format::Simple) {
-        Format::Json => line(serde_json::json!({ "leader": leader.map(|leader| leader.0) }))?,
+        Format::Json => print_line(serde_json::json!({ "leader": leader.map(|leader| leader.0) }))?,
         Format::Simple | Format::Table | Format::Wide => {
-            line(leader.map_or_else(|| "OK".to_owned(), |leader| format!("{leader} leads")))?;
+            print_line(leader.map_or_else(|| "OK".to_owned(), |leader| format!("{leader} leads")))?;
         }
     }
     Ok(Exit::Ok)
 }
 
 /// Queries the old leader for the new one.
-fn successor(mut old_leader: Leader) -> Option<NodeId> {
+fn query_successor(mut old_leader: Leader) -> Option<NodeId> {
     match old_leader.send_request(Admin::Status).ok()? {
         ClientResponse::Status { status, .. } => status.leader,
         _ => None,

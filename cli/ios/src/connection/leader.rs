@@ -7,7 +7,7 @@ use crate::{
     exit::{CommandError, Exit},
     options::{
         Global,
-        client_tls::{at, tls},
+        client_tls::{target_at, tls},
     },
 };
 use iosdb_client::{
@@ -44,13 +44,13 @@ impl Leader {
     }
 
     pub fn send_request(&mut self, request: Admin) -> Result<ClientResponse, RequestError> {
-        self.connection.send_request(&ClientRequest::new(0, request.at(self.node)))
+        self.connection.send_request(&ClientRequest::new(0, request.relay_to(self.node)))
     }
 }
 
 /// Sends `request` to the leader, and returns its response. While members respond but none leads, the search is
 /// repeated until the timeout. That is safe, because a rejected request has no effect.
-pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientResponse), CommandError> {
+pub fn send_to_leader(global: &Global, request: &Admin) -> Result<(Leader, ClientResponse), CommandError> {
     let mut clock = Clock::default();
     let timeout = global.timeout;
     let started = clock.now();
@@ -58,7 +58,7 @@ pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientRespon
     let endpoints = endpoints(global)?;
     let cluster = find_cluster(&endpoints, tls().as_ref(), timeout).map_err(not_found)?;
     let find = move |endpoint: &str| {
-        DirectConnection::identify(cluster, &at(endpoint), timeout)
+        DirectConnection::identify(cluster, &target_at(endpoint), timeout)
             .map(|(connection, node)| Leader { node, connection })
     };
     loop {

@@ -8,7 +8,7 @@ use crate::{
     exit::{Cause, CommandError, Exit},
     options::{
         Global,
-        client_tls::{at, tls},
+        client_tls::{target_at, tls},
     },
 };
 use iosdb_admin::Cluster;
@@ -36,7 +36,7 @@ impl From<ConfigError> for CommandError {
 }
 
 /// Reads the configuration file of `--config`, or returns the built-in configuration.
-pub fn file(global: &Global) -> Result<ClusterFile, CommandError> {
+pub fn read_cluster_file(global: &Global) -> Result<ClusterFile, CommandError> {
     match &global.config {
         Some(path) => Ok(ClusterFile::load(path)?),
         None => Ok(ClusterFile::built_in()?),
@@ -72,7 +72,7 @@ pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
 }
 
 /// If a command has failed because of its TLS settings, appends a hint to the error message.
-pub fn with_hint(mut error: CommandError) -> CommandError {
+pub fn with_tls_hint(mut error: CommandError) -> CommandError {
     if let Some(Cause::Tls(hint)) = error.cause {
         error.message += &format!("\n{hint}");
     }
@@ -80,9 +80,9 @@ pub fn with_hint(mut error: CommandError) -> CommandError {
 }
 
 /// Probes the endpoints. Fails only if every probe fails with an error that [is permanent](MemberError::is_permanent).
-pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
+pub fn probe_endpoints(endpoints: &[String]) -> Result<(), CommandError> {
     let permanent_error = |endpoint: &str| {
-        let response = send_request(at(endpoint), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
+        let response = send_request(target_at(endpoint), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
         response.err().map(MemberError::from).filter(MemberError::is_permanent)
     };
     let probes = Race::new(endpoints.to_vec(), permanent_error);
@@ -90,7 +90,7 @@ pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
     errors.map_or(Ok(()), |errors| Err(CommandError::misconfigured(&MemberErrors(errors))))
 }
 
-pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
+pub fn resolve_address(text: &str) -> Result<SocketAddr, CommandError> {
     let invalid =
         |reason: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {reason}; expected HOST:PORT"));
     names::resolve(text).map_err(|error| invalid(error.to_string()))
@@ -98,11 +98,11 @@ pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
 
 /// A client of the cluster given on the command line, with its read mode and timeout. It connects with the first
 /// request.
-pub fn open(global: &Global) -> Result<Store, CommandError> {
-    open_as(global, client_name(None))
+pub fn open_store(global: &Global) -> Result<Store, CommandError> {
+    open_store_as(global, client_name(None))
 }
 
-pub fn open_as(global: &Global, program: String) -> Result<Store, CommandError> {
+pub fn open_store_as(global: &Global, program: String) -> Result<Store, CommandError> {
     let options = ClientOptions { program, ..client_options() };
     let store = Store::with_tls(endpoints(global)?, global.timeout.into(), options, tls())?;
     Ok(store.with_read_mode(global.read.unwrap_or_default()))
@@ -110,7 +110,7 @@ pub fn open_as(global: &Global, program: String) -> Result<Store, CommandError> 
 
 /// Runs `body` with a new client, and then closes its session.
 pub fn with_store<T>(global: &Global, body: impl FnOnce(&Store) -> Result<T, CommandError>) -> Result<T, CommandError> {
-    let store = open(global)?;
+    let store = open_store(global)?;
     let result = body(&store).map_err(|error| explain_timeout(&store, error));
     store.with_timeout(CLOSE_TIMEOUT.into()).close();
     result
@@ -118,7 +118,7 @@ pub fn with_store<T>(global: &Global, body: impl FnOnce(&Store) -> Result<T, Com
 
 /// Fails if a different cluster now responds at the client's addresses. Without this check, the client would wait
 /// forever for the original cluster.
-pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
+pub fn check_same_cluster(store: &Store) -> Result<(), CommandError> {
     // Any key will do: the read only tests whether the original cluster still responds at another address.
     match store.seems_replaced().then(|| store.get("-").map_err(CommandError::from)) {
         Some(Err(error)) if error.exit == Exit::Unreachable => Err(error),
@@ -127,7 +127,7 @@ pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
 }
 
 /// Grants the lease that a following write will use. A failure is reported as "the write was not done".
-pub fn grant(store: &Store, ttl: Nanos) -> Result<LeaseId, CommandError> {
+pub fn grant_lease(store: &Store, ttl: Nanos) -> Result<LeaseId, CommandError> {
     store.grant(ttl.into()).map_err(|error| CommandError::from(error).into_preparation_error())
 }
 

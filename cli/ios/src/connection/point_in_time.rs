@@ -3,14 +3,14 @@
 use crate::{
     exit::{CommandError, Exit},
     options::Global,
-    process::output::notice,
+    process::output::print_notice,
 };
 use iosdb_admin::members;
 use iosdb_backup::future_threshold;
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
 use iosdb_core::{Revision, UnixTime, units};
 use iosdb_net::clock::unix_ns;
-use iosdb_store::{ExecutionError, Operation, archive::Until};
+use iosdb_store::{ExecutionError, Operation, archive::ReplayLimit};
 use jiff::{SignedDuration, Timestamp, civil, tz::TimeZone};
 use std::{fmt, str::FromStr};
 
@@ -18,7 +18,7 @@ use std::{fmt, str::FromStr};
 pub enum PointInTime {
     Revision(Revision),
     Time(UnixTime),
-    /// A time that was given without its date or its zone. See [`PointInTime::announce`].
+    /// A time that was given without its date or its zone. See [`PointInTime::announce_assumptions`].
     Completed(UnixTime),
     /// A time that was given as an age, and computed with this machine's clock. See [`resolve_ages_by_cluster_clock`].
     Age(UnixTime),
@@ -35,17 +35,17 @@ impl PointInTime {
         } else if text == "now" {
             Ok(PointInTime::Age(now))
         } else {
-            let time = complete(text, timestamp(now).ok_or("this machine's clock is wrong")?, zone)?;
+            let time = parse_partial_time(text, to_timestamp(now).ok_or("this machine's clock is wrong")?, zone)?;
             Ok(PointInTime::Completed(UnixTime(time.as_millisecond().try_into().map_err(|_| "that is before 1970")?)))
         }
     }
 
     /// Tells the user which date and zone were assumed.
-    pub fn announce(self) {
+    pub fn announce_assumptions(self) {
         if let PointInTime::Completed(time) = self {
-            let local = Some(local_text(time)).filter(|text| !text.ends_with('Z'));
+            let local = Some(format_local_time(time)).filter(|text| !text.ends_with('Z'));
             let local = local.map(|text| format!("{text} in this machine's time zone, which is "));
-            notice(format_args!("the time means {}{time} (UTC)", local.unwrap_or_default()));
+            print_notice(format_args!("the time means {}{time} (UTC)", local.unwrap_or_default()));
         }
     }
 
@@ -55,11 +55,11 @@ impl PointInTime {
             PointInTime::Revision(revision) => return Ok(revision),
             PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => time,
         };
-        let (revision, current) = search(store, time)?;
+        let (revision, current) = query_revision_at(store, time)?;
         let future = future_threshold();
         // If the next change after `revision` has a timestamp in the future, a clock was wrong. That change may really
         // be older than the requested time, so `revision` cannot be trusted.
-        if revision < current && time < future && search(store, future)?.0 == revision {
+        if revision < current && time < future && query_revision_at(store, future)?.0 == revision {
             let message = format!(
                 "not done: the changes after revision {revision} have timestamps in the future; give a revision \
                  instead of a time, and see `ios doctor`"
@@ -80,10 +80,10 @@ impl PointInTime {
     }
 }
 
-const FORMS: &str = "expected a revision (17), an age (10m), a time in this machine's zone (14:33, 2026-12-28, \
-                     '2026-12-28 14:33:05'), or a time with its zone (14:33Z, 2026-12-28T14:33+01:00)";
+const EXPECTED_FORMS: &str = "expected a revision (17), an age (10m), a time in this machine's zone (14:33, \
+                     2026-12-28, '2026-12-28 14:33:05'), or a time with its zone (14:33Z, 2026-12-28T14:33+01:00)";
 
-fn timestamp(time: UnixTime) -> Option<Timestamp> {
+fn to_timestamp(time: UnixTime) -> Option<Timestamp> {
     Timestamp::from_millisecond(time.0.try_into().ok()?).ok()
 }
 
@@ -96,8 +96,8 @@ fn local_zone() -> Result<TimeZone, String> {
 }
 
 /// Formats a time for the user, with its offset, in the local zone that options such as `--to 14:33` assume.
-pub fn local_text(time: UnixTime) -> String {
-    let local = timestamp(time)
+pub fn format_local_time(time: UnixTime) -> String {
+    let local = to_timestamp(time)
         .map(|time| time.to_zoned_datetime(TimeZone::system()))
         .filter(|zoned| zoned.offset().seconds() != 0);
     local.map_or_else(
@@ -107,23 +107,27 @@ pub fn local_text(time: UnixTime) -> String {
 }
 
 /// Parses a time that lacks its date, its zone, or both. Rejects it if it is ambiguous.
-fn complete(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, String>) -> Result<Timestamp, String> {
+fn parse_partial_time(
+    text: &str,
+    now: Timestamp,
+    zone: impl Fn() -> Result<TimeZone, String>,
+) -> Result<Timestamp, String> {
     let text = if text.find(':') == Some(1) { format!("0{text}") } else { text.to_owned() };
     let colon = text.find(':').unwrap_or(text.len());
     let (text, zone) = match text[colon..].find(['Z', 'z', '+', '-']).map(|position| text.split_at(colon + position)) {
         None => (&*text, zone()?),
         Some((text, "Z" | "z")) => (text, TimeZone::UTC),
         Some((text, offset)) => {
-            (text, jiff::fmt::temporal::DateTimeParser::new().parse_time_zone(offset).map_err(|_| FORMS)?)
+            (text, jiff::fmt::temporal::DateTimeParser::new().parse_time_zone(offset).map_err(|_| EXPECTED_FORMS)?)
         }
     };
     // The parser would silently ignore a zone in any other position or form.
     if text.contains(['[', '+']) || text.matches('-').count() > 2 {
-        return Err(FORMS.to_owned());
+        return Err(EXPECTED_FORMS.to_owned());
     }
     let local: civil::DateTime = if colon == 2 {
         let now = zone.to_datetime(now);
-        let today = now.date().to_datetime(text.parse().map_err(|_| FORMS)?);
+        let today = now.date().to_datetime(text.parse().map_err(|_| EXPECTED_FORMS)?);
         let yesterday = today - SignedDuration::from_hours(24);
         // A time up to 30 minutes ahead means today, and one at least 12 hours ahead means yesterday.
         match today.duration_since(now).as_mins() {
@@ -138,7 +142,7 @@ fn complete(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, Stri
             }
         }
     } else {
-        text.parse().map_err(|_| FORMS)?
+        text.parse().map_err(|_| EXPECTED_FORMS)?
     };
     let time = zone.to_ambiguous_timestamp(local).unambiguous();
     time.map_err(|_| {
@@ -148,17 +152,17 @@ fn complete(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, Stri
     })
 }
 
-impl From<PointInTime> for Until {
+impl From<PointInTime> for ReplayLimit {
     fn from(point: PointInTime) -> Self {
         match point {
-            PointInTime::Revision(revision) => Until::Revision(revision),
-            PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => Until::Time(time),
+            PointInTime::Revision(revision) => ReplayLimit::Revision(revision),
+            PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => ReplayLimit::Time(time),
         }
     }
 }
 
 /// Queries the cluster for the revision at `time`. Returns that revision and the current revision.
-fn search(store: &Store, time: UnixTime) -> Result<(Revision, Revision), CommandError> {
+fn query_revision_at(store: &Store, time: UnixTime) -> Result<(Revision, Revision), CommandError> {
     match store.execute(Operation::RevisionAt { time }) {
         Ok(Executed { revision, result: OperationResult::Number(found) }) => {
             Ok((Revision(found.cast_unsigned()), revision))
@@ -174,8 +178,8 @@ fn search(store: &Store, time: UnixTime) -> Result<(Revision, Revision), Command
 
 /// How many milliseconds the cluster's time is ahead of this machine's clock; zero if the two agree.
 pub fn cluster_clock_offset_ms(global: &Global) -> Result<i64, CommandError> {
-    let Some(cluster_time) = members::time_of_day(&global.cluster())? else {
-        notice("warning: no member tells its time, so ages rely on this machine's clock");
+    let Some(cluster_time) = members::wall_clock_time(&global.cluster())? else {
+        print_notice("warning: no member tells its time, so ages rely on this machine's clock");
         return Ok(0);
     };
     let local_time = UnixTime::from_nanos(unix_ns());
@@ -198,7 +202,7 @@ pub fn resolve_ages_by_cluster_clock(
 }
 
 /// The revision of an option such as `--at`, if it is given.
-pub fn resolve(at: Option<PointInTime>, store: &Store) -> Result<Option<Revision>, CommandError> {
+pub fn resolve_revision(at: Option<PointInTime>, store: &Store) -> Result<Option<Revision>, CommandError> {
     at.map(|point| point.revision(store)).transpose()
 }
 

@@ -4,7 +4,7 @@ use crate::{
     backup::arguments::Identity,
     connection::point_in_time::PointInTime,
     exit::{CommandError, Exit},
-    options::{duration_or_zero, ttl},
+    options::{parse_duration_or_zero, parse_ttl},
 };
 use clap::{Args, Subcommand};
 use iosdb_config::check_address;
@@ -56,10 +56,10 @@ pub enum KvCommand {
         #[arg(long, value_name = "FILE", conflicts_with = "value")]
         file: Option<PathBuf>,
         /// Delete the key when this lease ends; `keep` leaves the key's lease as it is
-        #[arg(long, value_name = "ID", value_parser = put_lease)]
+        #[arg(long, value_name = "ID", value_parser = parse_put_lease)]
         lease: Option<PutLease>,
         /// Delete the key after this time, unless it is written again. The key gets a new lease of its own
-        #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "lease")]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl, conflicts_with = "lease")]
         ttl: Option<Nanos>,
         /// Create a new key by appending an increasing number to KEY, and print the new key
         #[arg(long)]
@@ -234,13 +234,13 @@ pub enum LeaseCommand {
     #[command(before_help = "Example:\n  ios put worker/7 busy --lease $(ios lease grant 10s)")]
     Grant {
         /// Time after which the lease ends, unless it is refreshed, such as 30s or 5m. A bare number means seconds
-        #[arg(value_name = "TTL", value_parser = duration_or_zero)]
+        #[arg(value_name = "TTL", value_parser = parse_duration_or_zero)]
         ttl: Nanos,
     },
     /// Reset the time to live of a lease, and print it
     Refresh {
         /// Id of the lease
-        #[arg(value_parser = lease)]
+        #[arg(value_parser = parse_lease)]
         id: LeaseId,
     },
     /// Keep refreshing a lease until it ends
@@ -249,20 +249,20 @@ pub enum LeaseCommand {
     #[command(alias = "keep-alive")]
     Keep {
         /// Id of the lease
-        #[arg(value_parser = lease)]
+        #[arg(value_parser = parse_lease)]
         id: LeaseId,
     },
     /// End a lease and delete its keys
     Revoke {
         /// Id of the lease
-        #[arg(value_parser = lease)]
+        #[arg(value_parser = parse_lease)]
         id: LeaseId,
     },
     /// Print the remaining time and the keys of a lease
     #[command(alias = "timetolive")]
     Show {
         /// Id of the lease
-        #[arg(value_parser = lease)]
+        #[arg(value_parser = parse_lease)]
         id: LeaseId,
     },
     /// List the ids of all leases
@@ -270,7 +270,7 @@ pub enum LeaseCommand {
     Ls,
 }
 
-fn lease(text: &str) -> Result<LeaseId, String> {
+fn parse_lease(text: &str) -> Result<LeaseId, String> {
     text.parse().map_err(|_| "the id of a lease is a hexadecimal number, as `ios lease grant` prints it".to_owned())
 }
 
@@ -278,7 +278,7 @@ fn lease(text: &str) -> Result<LeaseId, String> {
 #[derive(Args, Clone, Debug)]
 pub struct Etcd {
     /// The address of the etcd, in place of a file
-    #[arg(long = "etcd", value_name = "http://HOST:PORT", value_parser = etcd_url)]
+    #[arg(long = "etcd", value_name = "http://HOST:PORT", value_parser = parse_etcd_url)]
     pub address: Option<String>,
     /// For an https:// address: the certificate of the CA that issued etcd's certificate
     #[arg(long, value_name = "FILE", requires = "address")]
@@ -295,7 +295,7 @@ pub struct Etcd {
 }
 
 /// Validates an etcd address, and prepends `http://` if it has no scheme.
-fn etcd_url(text: &str) -> Result<String, String> {
+fn parse_etcd_url(text: &str) -> Result<String, String> {
     let (scheme, address) = text.split_once("://").unwrap_or(("http", text));
     let address = address.trim_end_matches('/');
     if !["http", "https"].contains(&scheme) {
@@ -307,8 +307,8 @@ fn etcd_url(text: &str) -> Result<String, String> {
     check_address(address).map(|()| format!("{scheme}://{address}"))
 }
 
-fn put_lease(text: &str) -> Result<PutLease, String> {
-    if text == "keep" { Ok(PutLease::Keep) } else { lease(text).map(PutLease::To) }
+fn parse_put_lease(text: &str) -> Result<PutLease, String> {
+    if text == "keep" { Ok(PutLease::Keep) } else { parse_lease(text).map(PutLease::To) }
 }
 
 // `--prefix` takes a value only after `=`. Otherwise it is a flag, so both orders work: `ios get KEY --prefix`, as in
@@ -367,7 +367,7 @@ pub struct Delete {
 pub struct Undo {
     /// A revision from `ios history`, which stands for its whole operation, or exactly FIRST..LAST. By default, the
     /// last change that `ios` has made from your login on this machine
-    #[arg(value_name = "REVISION", value_parser = revisions)]
+    #[arg(value_name = "REVISION", value_parser = parse_revisions)]
     pub revisions: Option<Revisions>,
     /// Only keys with this prefix
     #[arg(long)]
@@ -389,7 +389,7 @@ pub enum Revisions {
     Range(Revision, Revision),
 }
 
-fn revisions(text: &str) -> Result<Revisions, String> {
+fn parse_revisions(text: &str) -> Result<Revisions, String> {
     let (first, last) = text.split_once("..").unwrap_or((text, text));
     match (first.parse(), last.parse()) {
         (Ok(first @ 1..), _) if last == text => Ok(Revisions::Operation(Revision(first))),
@@ -446,7 +446,7 @@ pub struct Selection {
     #[arg(long, visible_alias = "rev", value_name = "WHEN")]
     pub at: Option<PointInTime>,
     /// Print at most this many keys
-    #[arg(long, value_name = "N", value_parser = limit)]
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
     pub limit: Option<u32>,
     /// Print keys without their values
     #[arg(long)]
@@ -456,7 +456,7 @@ pub struct Selection {
     pub values_only: bool,
 }
 
-fn limit(text: &str) -> Result<u32, String> {
+fn parse_limit(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(0) => Err("must be at least 1; leave it out to print all keys".to_owned()),
         parsed => parsed.map_err(|error| format!("{error}")),
@@ -542,7 +542,7 @@ impl KvCommand {
     }
 
     /// Whether the command sends reads, so that `--read` applies.
-    pub fn reads(&self) -> bool {
+    pub fn sends_reads(&self) -> bool {
         use KvCommand::{Count, Exists, Export, Get, Lease, Ls, Txn};
         matches!(
             self,

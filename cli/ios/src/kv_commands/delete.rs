@@ -9,7 +9,7 @@ use crate::{
     connection::explain_timeout,
     exit::{CommandError, Exit},
     options::Global,
-    process::output::{is_unprintable, notice},
+    process::output::{is_unprintable, print_notice},
 };
 use iosdb_client::{Store, StoreError};
 use iosdb_config::shell_commands::quoted;
@@ -18,7 +18,7 @@ use iosdb_store::{ExecutionError, Keys, Operation, OperationReply, encode_list};
 use std::os::unix::ffi::OsStrExt;
 
 /// The prefix to delete, or `None` for a single key.
-pub fn prefix(Delete { key, prefix, all, .. }: &Delete) -> Result<Option<&[u8]>, CommandError> {
+pub fn prefix_to_delete(Delete { key, prefix, all, .. }: &Delete) -> Result<Option<&[u8]>, CommandError> {
     match prefix.of(key.as_ref())? {
         _ if *all => Ok(Some(b"")),
         // An unset variable in a script gives an empty prefix, which must not wipe the whole store.
@@ -31,7 +31,7 @@ pub fn prefix(Delete { key, prefix, all, .. }: &Delete) -> Result<Option<&[u8]>,
 }
 
 /// Implements `--dry-run`: lists the keys that the command would delete.
-pub fn list(
+pub fn list_keys_to_delete(
     store: &Store,
     global: &Global,
     Delete { key, .. }: &Delete,
@@ -47,7 +47,7 @@ pub fn run(store: &Store, global: &Global, prefix: &[u8]) -> Result<Exit, Comman
     let mut deleted = 0;
     let mut revisions = Vec::new();
     let mut writer = Writer::new(global, store);
-    let result = delete(&mut writer, prefix, |count, revision| {
+    let result = delete_in_batches(&mut writer, prefix, |count, revision| {
         deleted += count;
         revisions.extend((count > 0).then_some(revision));
     });
@@ -72,16 +72,16 @@ pub fn run(store: &Store, global: &Global, prefix: &[u8]) -> Result<Exit, Comman
     {
         revisions.retain(|revision| *revision >= oldest);
         let rest = undo_command(prefix, &revisions).map(|command| format!("; to take back the others: {command}"));
-        notice(format_args!("the deletions before revision {oldest} are compacted{}", rest.unwrap_or_default()));
+        print_notice(format_args!("the deletions before revision {oldest} are compacted{}", rest.unwrap_or_default()));
     } else {
-        notice(format_args!("to take this back: {command}"));
+        print_notice(format_args!("to take this back: {command}"));
     }
     Ok(Exit::Ok)
 }
 
 /// Deletes all keys with `prefix` in batches, and calls `on_batch` with the number of keys and the revision of each.
 /// Returns the last revision.
-fn delete(
+fn delete_in_batches(
     writer: &mut Writer<'_>,
     prefix: &[u8],
     mut on_batch: impl FnMut(u64, Revision),
@@ -104,7 +104,7 @@ fn delete(
     if !more {
         return Ok(response.revision);
     }
-    writer.on_written(response.revision)?;
+    writer.record_write(response.revision)?;
     Ok(writer.store().range(prefix).delete_in_batches(DELETE_BATCH_KEYS, on_batch)?)
 }
 

@@ -9,7 +9,7 @@ use crate::{
     connection::point_in_time,
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{cell, data, line, notice},
+    process::output::{format_cell, print_bytes, print_line, print_notice},
 };
 use iosdb_client::{PastChange, Store};
 use iosdb_core::Revision;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 pub fn run(store: &Store, global: &Global, arguments: &Diff) -> Result<Exit, CommandError> {
     let from = arguments.from.revision(store)?;
-    let to = point_in_time::resolve(arguments.to, store)?;
+    let to = point_in_time::resolve_revision(arguments.to, store)?;
     if to.is_some_and(|to| to < from) {
         return Err(CommandError::new(Exit::Usage, "--from must be older than --to"));
     }
@@ -52,16 +52,16 @@ pub fn run(store: &Store, global: &Global, arguments: &Diff) -> Result<Exit, Com
         };
         count += 1;
         if global.output == Some(Format::Json) {
-            line(to_json(past))?;
+            print_line(to_json(past))?;
         } else {
-            let key = cell(&change.key);
+            let key = format_cell(&change.key);
             let time = time_text(past);
-            line(format_args!("{action} {key}  revision {}  {time}  {author}", change.revision))?;
-            data(changed_lines(old, new).as_bytes())?;
+            print_line(format_args!("{action} {key}  revision {}  {time}  {author}", change.revision))?;
+            print_bytes(changed_lines(old, new).as_bytes())?;
         }
     }
     let keys = if count == 1 { "key differs" } else { "keys differ" };
-    notice(format_args!("{count} {keys} between revisions {from} and {last}"));
+    print_notice(format_args!("{count} {keys} between revisions {from} and {last}"));
     Ok(Exit::Ok)
 }
 
@@ -74,7 +74,7 @@ fn changed_lines(old: Option<&[u8]>, new: Option<&[u8]>) -> String {
     let tail = old[head..].iter().rev().zip(new[head..].iter().rev()).take_while(|(old, new)| old == new).count();
     let mut lines = String::new();
     for (sign, value) in [('-', old), ('+', new)] {
-        lines.extend(value[head..value.len() - tail].iter().map(|line| format!("{sign} {}\n", cell(line))));
+        lines.extend(value[head..value.len() - tail].iter().map(|line| format!("{sign} {}\n", format_cell(line))));
     }
     lines
 }

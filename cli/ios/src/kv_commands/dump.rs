@@ -8,7 +8,7 @@ use crate::{
     connection::endpoints,
     exit::{CommandError, Exit},
     options::{Format, Global, client_tls::tls},
-    process::output::{columns, data, line, notice},
+    process::output::{format_table, print_bytes, print_line, print_notice},
 };
 use iosdb_client::{OperationResult, Store, StoreError, driver::find_cluster};
 use iosdb_core::{ClusterId, LeaseId, Nanos, Revision};
@@ -45,16 +45,21 @@ const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// Prints all keys with a prefix, as they were at one revision.
 pub fn export(store: &Store, global: &Global, prefix: &[u8], at: Option<Revision>) -> Result<Exit, CommandError> {
-    export_of(cluster_id(global)?, store, prefix, at)
+    export_with_cluster_id(query_cluster_id(global)?, store, prefix, at)
 }
 
-fn cluster_id(global: &Global) -> Result<ClusterId, CommandError> {
+fn query_cluster_id(global: &Global) -> Result<ClusterId, CommandError> {
     let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout);
     cluster.map_err(|error| CommandError::unreachable("", error))
 }
 
 /// Like `export`, for a caller that already knows the cluster's id.
-pub fn export_of(cluster: ClusterId, store: &Store, prefix: &[u8], at: Option<Revision>) -> Result<Exit, CommandError> {
+pub fn export_with_cluster_id(
+    cluster: ClusterId,
+    store: &Store,
+    prefix: &[u8],
+    at: Option<Revision>,
+) -> Result<Exit, CommandError> {
     let mut exported = 0_u64;
     let mut omitted = 0_u64;
     let mut ttls = BTreeMap::new();
@@ -75,11 +80,11 @@ pub fn export_of(cluster: ClusterId, store: &Store, prefix: &[u8], at: Option<Re
                 None => omitted += 1,
             }
         }
-        data(text.as_bytes())?;
+        print_bytes(text.as_bytes())?;
     }
-    data(export::last_line(exported).as_bytes())?;
+    print_bytes(export::last_line(exported).as_bytes())?;
     if omitted > 0 {
-        notice(format_args!("{omitted} keys are left out, because their leases have ended since that revision"));
+        print_notice(format_args!("{omitted} keys are left out, because their leases have ended since that revision"));
     }
     Ok(Exit::Ok)
 }
@@ -161,7 +166,7 @@ fn decode_bytes(name: &str, text: Option<String>, hex: Option<String>) -> Result
 }
 
 /// A sequential reader of an export.
-struct Reader<'f> {
+struct ExportReader<'f> {
     input: BufReader<&'f File>,
     name: String,
     /// The number of the line that was read last.
@@ -172,7 +177,7 @@ struct Reader<'f> {
     last_key: Option<Vec<u8>>,
 }
 
-impl<'f> Reader<'f> {
+impl<'f> ExportReader<'f> {
     /// Opens an export and reads its first line. The export's prefix must begin with `scope`.
     fn open(mut file: &'f File, name: &Path, scope: &[u8]) -> Result<Self, CommandError> {
         let is_backup = file.rewind().is_ok() && iosdb_backup::is_backup(file);
@@ -185,7 +190,7 @@ impl<'f> Reader<'f> {
             return Err(CommandError::new(Exit::NotDone, format!("{} {reason}", reader.name)));
         }
         let text = reader.require_line()?;
-        let fields = reader.fields(&text)?;
+        let fields = reader.parse_fields(&text)?;
         if fields.format.as_deref() != Some(FORMAT) {
             let reason = format!("the first line of an export must have \"format\":\"{FORMAT}\"");
             return Err(reader.error_at_line(&reason));
@@ -205,7 +210,7 @@ impl<'f> Reader<'f> {
 
     /// Reads the next entry. Returns `None` after the last one, and fails if the file is incomplete.
     fn next(&mut self) -> Result<Option<ExportEntry>, CommandError> {
-        let fields = self.require_line().and_then(|text| self.fields(&text))?;
+        let fields = self.require_line().and_then(|text| self.parse_fields(&text))?;
         if let Some(keys) = fields.keys {
             if keys != self.keys {
                 return Err(self.error_at_line(&format!(
@@ -264,7 +269,7 @@ impl<'f> Reader<'f> {
         })
     }
 
-    fn fields(&self, text: &[u8]) -> Result<LineFields, CommandError> {
+    fn parse_fields(&self, text: &[u8]) -> Result<LineFields, CommandError> {
         serde_json::from_slice(text).map_err(|error| self.error_at_line(&error.to_string()))
     }
 
@@ -309,7 +314,7 @@ fn open_seekable(path: &Path) -> Result<File, CommandError> {
 
 /// The prefix of the keys that an import may change. `--replace` requires `--prefix` or `--all`, because otherwise the
 /// author of the file would choose which keys the importing user deletes.
-pub fn scope(prefix: Option<&OsStr>, replace: bool, all: bool) -> Result<&[u8], CommandError> {
+pub fn import_scope(prefix: Option<&OsStr>, replace: bool, all: bool) -> Result<&[u8], CommandError> {
     let message = match prefix {
         Some(prefix) if prefix.is_empty() => "an empty prefix matches every key; leave it out",
         None if replace && !all => "say which keys --replace may delete: add --prefix PREFIX, or --all",
@@ -331,7 +336,9 @@ fn raise_revision(store: &Store, revision: Revision, scope: &[u8]) -> Result<Rev
             result => return Ok(result?.revision),
         }
     }
-    notice(format_args!("the revision is not raised to the export's {revision}: that needs root, and no --prefix"));
+    print_notice(format_args!(
+        "the revision is not raised to the export's {revision}: that needs root, and no --prefix"
+    ));
     Ok(current)
 }
 
@@ -348,10 +355,10 @@ pub fn import(
     }
     let path = path.unwrap_or(Path::new("-"));
     let file = open_seekable(path)?;
-    let mut reader = Reader::open(&file, path, scope).map_err(nothing_written)?;
+    let mut reader = ExportReader::open(&file, path, scope).map_err(with_nothing_written_note)?;
     let mut longest = 0;
     let mut file_leases = BTreeSet::new();
-    while let Some(ExportEntry { key, value, lease }) = reader.next().map_err(nothing_written)? {
+    while let Some(ExportEntry { key, value, lease }) = reader.next().map_err(with_nothing_written_note)? {
         file_leases.extend(lease.map(|(lease, _)| lease));
         longest = longest.max(key.len()).max(value.len());
     }
@@ -360,49 +367,59 @@ pub fn import(
         // so it is enough to read a key that is as long as the longest key or value in the file.
         let mut key = reader.header.prefix.clone();
         key.resize(longest, 0);
-        store.get(key).map_err(|error| nothing_written(error.into()))?;
+        store.get(key).map_err(|error| with_nothing_written_note(error.into()))?;
     }
     let total = reader.keys;
 
-    let mut reader = Reader::open(&file, path, scope)?;
-    let revision = raise_revision(store, reader.header.revision, scope).map_err(nothing_written)?;
+    let mut reader = ExportReader::open(&file, path, scope)?;
+    let revision = raise_revision(store, reader.header.revision, scope).map_err(with_nothing_written_note)?;
     // Lease ids of another cluster mean nothing here, so they are not looked up. The revision is tested first, because
     // a cluster without any write may have no id yet.
-    if !file_leases.is_empty() && (revision.0 <= 1 || reader.header.cluster != Some(cluster_id(global)?.to_string())) {
+    if !file_leases.is_empty()
+        && (revision.0 <= 1 || reader.header.cluster != Some(query_cluster_id(global)?.to_string()))
+    {
         file_leases.clear();
     }
     let leases = BTreeMap::new();
-    let live = live_leases(store, file_leases).map_err(nothing_written)?;
+    let live = live_leases(store, file_leases).map_err(with_nothing_written_note)?;
     let writer = operations::Writer::new(global, store);
-    let mut import =
-        Import { writer, written: 0, deleted: 0, leased: 0, has_lost_results: false, revision, leases, live };
+    let mut import = Import {
+        writer,
+        written_keys: 0,
+        deleted_keys: 0,
+        skipped_leased_keys: 0,
+        has_lost_results: false,
+        revision,
+        leases,
+        live_leases: live,
+    };
     import.run(&mut reader, replace).map_err(|error| {
-        let Import { written, .. } = import;
+        let Import { written_keys: written, .. } = import;
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         let hint = "nothing is lost if you import the file again";
         let message = format!("{written} of {total} keys were written before an error: {error}; {hint}");
         CommandError { exit, message, ..error }
     })?;
-    let Import { written, deleted, leased, revision, .. } = import;
+    let Import { written_keys: written, deleted_keys: deleted, skipped_leased_keys: leased, revision, .. } = import;
     super::show_final_revision(global, revision);
     if import.has_lost_results {
-        notice("an answer was lost, so more keys may have been written than are counted here");
+        print_notice("an answer was lost, so more keys may have been written than are counted here");
     }
     if leased > 0 {
-        notice(format_args!(
+        print_notice(format_args!(
             "{leased} keys are left alone, even if they are missing now, because their leases are alive. Only their \
              holders write them: see `ios lease ls`"
         ));
     }
     match global.output.unwrap_or(Format::Simple) {
-        Format::Simple if replace => line(format_args!("{written} keys written, {deleted} deleted"))?,
-        Format::Simple => line(format_args!("{written} keys written"))?,
-        Format::Json => line(json!({
+        Format::Simple if replace => print_line(format_args!("{written} keys written, {deleted} deleted"))?,
+        Format::Simple => print_line(format_args!("{written} keys written"))?,
+        Format::Json => print_line(json!({
             "operation": "import", "written": written, "deleted": deleted, "leased": leased, "revision": revision.0,
         }))?,
         Format::Table | Format::Wide => {
             let row = vec![written.to_string(), deleted.to_string()];
-            data(columns(&["WRITTEN", "DELETED"], &[row]).as_bytes())?;
+            print_bytes(format_table(&["WRITTEN", "DELETED"], &[row]).as_bytes())?;
         }
     }
     Ok(Exit::Ok)
@@ -418,17 +435,17 @@ fn live_leases(store: &Store, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<Leas
     leases.into_iter().filter_map(live).collect()
 }
 
-fn nothing_written(mut error: CommandError) -> CommandError {
+fn with_nothing_written_note(mut error: CommandError) -> CommandError {
     error.message = format!("nothing was written: {}", error.message);
     error
 }
 
 struct Import<'c> {
     writer: operations::Writer<'c>,
-    written: u64,
-    deleted: u64,
+    written_keys: u64,
+    deleted_keys: u64,
     /// The number of keys that were left alone because they belong to a live lease.
-    leased: u64,
+    skipped_leased_keys: u64,
     /// Whether the results of a request were lost, so that `written` may be too low.
     has_lost_results: bool,
     /// The store's revision after the latest write.
@@ -436,11 +453,11 @@ struct Import<'c> {
     /// Maps each lease in the file to the new lease that replaces it.
     leases: BTreeMap<LeaseId, LeaseId>,
     /// The leases in the file that are still alive. If one of their keys is gone, its holder has given it up.
-    live: BTreeSet<LeaseId>,
+    live_leases: BTreeSet<LeaseId>,
 }
 
 impl Import<'_> {
-    fn run(&mut self, reader: &mut Reader<'_>, replace: bool) -> Result<(), CommandError> {
+    fn run(&mut self, reader: &mut ExportReader<'_>, replace: bool) -> Result<(), CommandError> {
         let prefix = reader.header.prefix.clone();
         let mut end = Vec::new();
         let range = Keys::with_prefix(&prefix, b"", &mut end);
@@ -450,18 +467,18 @@ impl Import<'_> {
             if replace {
                 let next = entries.last().map_or(Vec::new(), |last| [&last.key[..], b"\0"].concat());
                 let keys = if is_last_batch { range.starting_at(&start) } else { Keys::Between(&start, &next) };
-                self.delete_others(keys, &entries)?;
+                self.delete_keys_not_in(keys, &entries)?;
                 start = next;
             }
             let count = entries.len();
-            entries.retain(|entry| entry.lease.is_none_or(|(lease, _)| !self.live.contains(&lease)));
-            self.leased += (count - entries.len()) as u64;
+            entries.retain(|entry| entry.lease.is_none_or(|(lease, _)| !self.live_leases.contains(&lease)));
+            self.skipped_leased_keys += (count - entries.len()) as u64;
             self.renew_leases(&entries)?;
             let puts = entries.iter().map(|ExportEntry { key, value, lease }| {
                 let lease = lease.map_or(LeaseId::NONE, |(lease, _)| self.leases[&lease]);
                 (&key[..], Operation::put_with_lease(key, value, lease))
             });
-            self.written += self.write_unless_leased(puts.collect())?;
+            self.written_keys += self.write_unless_leased(puts.collect())?;
             if is_last_batch {
                 return Ok(());
             }
@@ -469,12 +486,12 @@ impl Import<'_> {
     }
 
     /// Deletes those of `keys` that are not among `entries`.
-    fn delete_others(&mut self, keys: Keys<'_>, entries: &[ExportEntry]) -> Result<(), CommandError> {
+    fn delete_keys_not_in(&mut self, keys: Keys<'_>, entries: &[ExportEntry]) -> Result<(), CommandError> {
         for page in self.writer.store().select(keys).pages(Part::Keys) {
             let mut others = page?.entries;
             others.retain(|(key, _)| entries.binary_search_by(|entry| entry.key.cmp(key)).is_err());
             let deletions = others.iter().map(|(key, _)| (&key[..], Operation::delete(key)));
-            self.deleted += self.write_unless_leased(deletions.collect())?;
+            self.deleted_keys += self.write_unless_leased(deletions.collect())?;
         }
         Ok(())
     }
@@ -496,7 +513,7 @@ impl Import<'_> {
                 executed += self.send(&std::mem::take(&mut batch))?;
             }
         }
-        self.leased += writes.len() as u64 - executed;
+        self.skipped_leased_keys += writes.len() as u64 - executed;
         Ok(executed)
     }
 
@@ -506,7 +523,7 @@ impl Import<'_> {
         // The batch is idempotent, so it can be sent again if its results were lost.
         while response.has_lost_results() {
             self.has_lost_results = true;
-            self.writer.on_written(response.revision)?;
+            self.writer.record_write(response.revision)?;
             response = self.writer.store().send(batch.to_vec())?;
         }
         self.revision = response.revision;
@@ -514,7 +531,7 @@ impl Import<'_> {
         let executed =
             outcomes.filter(|outcome| matches!(outcome, OperationReply::Branch { succeeded: true, .. })).count();
         if executed > 0 {
-            self.writer.on_written(response.revision)?;
+            self.writer.record_write(response.revision)?;
         }
         Ok(executed as u64)
     }
@@ -545,7 +562,7 @@ impl Import<'_> {
 }
 
 /// Reads the entries for one request. Also returns whether the end of the export was reached.
-fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), CommandError> {
+fn read_batch(reader: &mut ExportReader<'_>) -> Result<(Vec<ExportEntry>, bool), CommandError> {
     let mut entries = Vec::new();
     let mut bytes = 0;
     while entries.len() < IMPORT_BATCH_KEYS && bytes < REQUEST_BYTES {

@@ -6,7 +6,7 @@ use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::{
-        output::{cell, columns, data, line, notice},
+        output::{format_cell, format_table, print_bytes, print_line, print_notice},
         signals,
     },
 };
@@ -29,22 +29,27 @@ pub fn run(store: &Store, global: &Global, command: &LeaseCommand) -> Result<Exi
             refresh(store, global, id)?;
             return Ok(Exit::Ok);
         }
-        LeaseCommand::Keep { id } => return keep(store, global, id),
+        LeaseCommand::Keep { id } => return keep_alive(store, global, id),
         LeaseCommand::Ls => return list(store, global),
     };
     let executed = store.execute(operation)?;
-    print(global, subcommand, lease, &executed)?;
+    print_lease_result(global, subcommand, lease, &executed)?;
     super::show_final_revision(global, executed.revision);
     Ok(Exit::Ok)
 }
 
 /// Prints the result of an operation about one lease.
-fn print(global: &Global, subcommand: &str, lease: LeaseId, executed: &Executed) -> Result<(), CommandError> {
+fn print_lease_result(
+    global: &Global,
+    subcommand: &str,
+    lease: LeaseId,
+    executed: &Executed,
+) -> Result<(), CommandError> {
     let (text, mut object, table) = match &executed.result {
         OperationResult::Granted { lease, ttl } => {
             let id = lease.to_string();
             let ttl = Nanos::from(*ttl);
-            let table = columns(&["LEASE", "TTL"], &[vec![id.clone(), ttl.to_string()]]);
+            let table = format_table(&["LEASE", "TTL"], &[vec![id.clone(), ttl.to_string()]]);
             (id.clone().into_bytes(), json!({"lease": id, "ttl_ns": ttl.0}), table)
         }
         OperationResult::Lease(LeaseInfo { ttl, remaining, keys }) => {
@@ -55,20 +60,22 @@ fn print(global: &Global, subcommand: &str, lease: LeaseId, executed: &Executed)
             let text = [&[format!("{left} of {ttl} left").into_bytes()], &keys[..]].concat().join(&b'\n');
             let objects: Value = keys.iter().map(|key| bytes_object("key", key)).collect();
             let object = json!({"lease": id, "ttl_ns": ttl.0, "left_ns": left_ns, "keys": objects});
-            let cells: Vec<String> = keys.iter().map(|key| cell(key)).collect();
+            let cells: Vec<String> = keys.iter().map(|key| format_cell(key)).collect();
             let row = vec![id, ttl.to_string(), left.to_string(), cells.join(" ")];
-            (text, object, columns(&["LEASE", "TTL", "LEFT", "KEYS"], &[row]))
+            (text, object, format_table(&["LEASE", "TTL", "LEFT", "KEYS"], &[row]))
         }
-        _ => (b"OK".to_vec(), json!({}), columns(&["LEASE", "RESULT"], &[vec![lease.to_string(), "OK".to_owned()]])),
+        _ => {
+            (b"OK".to_vec(), json!({}), format_table(&["LEASE", "RESULT"], &[vec![lease.to_string(), "OK".to_owned()]]))
+        }
     };
     match global.output.unwrap_or(Format::Simple) {
-        Format::Simple => data(&[&text[..], b"\n"].concat()),
+        Format::Simple => print_bytes(&[&text[..], b"\n"].concat()),
         Format::Json => {
             object["operation"] = format!("lease {subcommand}").into();
             object["revision"] = executed.revision.0.into();
-            line(object)
+            print_line(object)
         }
-        Format::Table | Format::Wide => data(table.as_bytes()),
+        Format::Table | Format::Wide => print_bytes(table.as_bytes()),
     }
 }
 
@@ -77,20 +84,20 @@ fn refresh(store: &Store, global: &Global, lease: LeaseId) -> Result<Nanos, Comm
     let not_found = StoreError::Refused(ExecutionError::LeaseNotFound(lease));
     let ttl = Nanos::from(store.refresh_all(&[lease])?[0].ok_or(not_found)?);
     match global.output.unwrap_or(Format::Simple) {
-        Format::Simple => line(ttl)?,
+        Format::Simple => print_line(ttl)?,
         Format::Json => {
             let lease = lease.to_string();
-            line(json!({"operation": "lease refresh", "lease": lease, "ttl_ns": ttl.0}))?;
+            print_line(json!({"operation": "lease refresh", "lease": lease, "ttl_ns": ttl.0}))?;
         }
         Format::Table | Format::Wide => {
-            data(columns(&["LEASE", "TTL"], &[vec![lease.to_string(), ttl.to_string()]]).as_bytes())?;
+            print_bytes(format_table(&["LEASE", "TTL"], &[vec![lease.to_string(), ttl.to_string()]]).as_bytes())?;
         }
     }
     Ok(ttl)
 }
 
 /// Refreshes a lease repeatedly, as long as it exists. Retries while the cluster is unreachable.
-fn keep(store: &Store, global: &Global, lease: LeaseId) -> Result<Exit, CommandError> {
+fn keep_alive(store: &Store, global: &Global, lease: LeaseId) -> Result<Exit, CommandError> {
     signals::stop_service_with(|signal| signals::exit_with_signal(signal))?;
     let mut clock = Clock::default();
     let mut sent_at = clock.now();
@@ -98,12 +105,12 @@ fn keep(store: &Store, global: &Global, lease: LeaseId) -> Result<Exit, CommandE
     loop {
         let now = clock.now();
         #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
-        std::thread::sleep(until(now, next_refresh(sent_at, refreshed_ttl, now)));
+        std::thread::sleep(until(now, next_refresh_time(sent_at, refreshed_ttl, now)));
         sent_at = clock.now();
         refreshed_ttl = match refresh(store, global, lease) {
             Ok(ttl) => Some(ttl),
             Err(error) if matches!(error.exit, Exit::NotDone | Exit::Unknown | Exit::Unreachable) => {
-                notice(format_args!("ios: {}", explain_timeout(store, error)));
+                print_notice(format_args!("ios: {}", explain_timeout(store, error)));
                 None
             }
             Err(error) => return Err(error),
@@ -113,18 +120,18 @@ fn keep(store: &Store, global: &Global, lease: LeaseId) -> Result<Exit, CommandE
 
 /// When to refresh a lease again. The last refresh was sent at `sent_at`; `refreshed_ttl` is `None` if it failed.
 /// The TTL is counted from `sent_at`, the earliest time at which the cluster can have refreshed the lease.
-fn next_refresh(sent_at: Time, refreshed_ttl: Option<Nanos>, now: Time) -> Time {
+fn next_refresh_time(sent_at: Time, refreshed_ttl: Option<Nanos>, now: Time) -> Time {
     refreshed_ttl.map_or(now + RETRY_DELAY, |ttl| sent_at + Nanos(ttl.0 / 3))
 }
 
 fn list(store: &Store, global: &Global) -> Result<Exit, CommandError> {
     let ids: Vec<String> = store.leases()?.iter().map(ToString::to_string).collect();
     match global.output.unwrap_or(Format::Simple) {
-        Format::Simple => data(ids.iter().map(|id| format!("{id}\n")).collect::<String>().as_bytes())?,
-        Format::Json => line(json!({"operation": "lease ls", "leases": Value::from(ids)}))?,
+        Format::Simple => print_bytes(ids.iter().map(|id| format!("{id}\n")).collect::<String>().as_bytes())?,
+        Format::Json => print_line(json!({"operation": "lease ls", "leases": Value::from(ids)}))?,
         Format::Table | Format::Wide => {
             let rows: Vec<Vec<String>> = ids.into_iter().map(|id| vec![id]).collect();
-            data(columns(&["LEASE"], &rows).as_bytes())?;
+            print_bytes(format_table(&["LEASE"], &rows).as_bytes())?;
         }
     }
     Ok(Exit::Ok)
@@ -138,8 +145,8 @@ mod tests {
     fn failed_refresh_is_retried_promptly() {
         let ttl = Nanos::secs(9);
         let sent_at = Time::ZERO + Nanos::secs(100);
-        assert_eq!(next_refresh(sent_at, Some(ttl), sent_at + Nanos::secs(2)), sent_at + Nanos::secs(3));
+        assert_eq!(next_refresh_time(sent_at, Some(ttl), sent_at + Nanos::secs(2)), sent_at + Nanos::secs(3));
         let failed_at = sent_at + Nanos::secs(5);
-        assert_eq!(next_refresh(sent_at, None, failed_at), failed_at + Nanos::millis(100));
+        assert_eq!(next_refresh_time(sent_at, None, failed_at), failed_at + Nanos::millis(100));
     }
 }

@@ -27,7 +27,7 @@ use crate::{
     },
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{cell, columns, data, notice},
+    process::output::{format_cell, format_table, print_bytes, print_notice},
 };
 use arguments::{Delete, Etcd, KvCommand, List, Selection};
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
@@ -47,7 +47,7 @@ use std::{
 
 pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     let mut command = command.clone();
-    points_in_time(&mut command).into_iter().flatten().for_each(|point| point.announce());
+    points_in_time(&mut command).into_iter().flatten().for_each(|point| point.announce_assumptions());
     if let Some(exit) = archived::run(global, &command)? {
         return Ok(exit);
     }
@@ -84,22 +84,26 @@ fn dispatch(store: &Store, global: &Global, command: &KvCommand, value: &[u8]) -
         }
         KvCommand::Export { prefix, at, .. } => {
             let prefix = prefix.as_ref().map_or(&b""[..], |prefix| prefix.as_bytes());
-            point_in_time::resolve(*at, store).and_then(|at| dump::export(store, global, prefix, at))
+            point_in_time::resolve_revision(*at, store).and_then(|at| dump::export(store, global, prefix, at))
         }
         KvCommand::Import { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
             etcd::import(store, global, url, etcd, *replace)
         }
-        KvCommand::Import { file, replace, prefix, all, .. } => {
-            dump::import(store, global, file.as_deref(), dump::scope(prefix.as_deref(), *replace, *all)?, *replace)
-        }
+        KvCommand::Import { file, replace, prefix, all, .. } => dump::import(
+            store,
+            global,
+            file.as_deref(),
+            dump::import_scope(prefix.as_deref(), *replace, *all)?,
+            *replace,
+        ),
         KvCommand::Txn { text } => transactions::run(store, global, text),
         KvCommand::Lease(command) => leases::run(store, global, command),
         KvCommand::Count { prefix, prefix_argument, at } => match prefix.required(prefix_argument.as_ref())? {
             b"" if at.is_none() && prefix_argument.is_none() => run_single(store, global, command, value),
             prefix => lists::count(store, global, prefix, *at),
         },
-        KvCommand::Delete(arguments) => match delete::prefix(arguments)? {
-            prefix if arguments.dry_run => delete::list(store, global, arguments, prefix),
+        KvCommand::Delete(arguments) => match delete::prefix_to_delete(arguments)? {
+            prefix if arguments.dry_run => delete::list_keys_to_delete(store, global, arguments, prefix),
             Some(prefix) => delete::run(store, global, prefix),
             None => run_single(store, global, command, value),
         },
@@ -146,12 +150,12 @@ fn run_single(store: &Store, global: &Global, command: &KvCommand, value: &[u8])
         _ => OutputForm::Format(global.output.unwrap_or(Format::Simple)),
     };
     let output = format_response(command, &result, revision, form);
-    data(&output.text)?;
+    print_bytes(&output.text)?;
     if let Some(remark) = output.notice {
-        notice(remark);
+        print_notice(remark);
     }
     if let (KeyResult::Deleted(false), (_, Some([.., b'/']))) = (&result, name_and_key(command)) {
-        notice("no key has this name; to delete all keys that start with it, add --prefix");
+        print_notice("no key has this name; to delete all keys that start with it, add --prefix");
     }
     show_revision(global, revision, result.has_changed());
     Ok(output.exit)
@@ -161,14 +165,14 @@ fn run_single(store: &Store, global: &Global, command: &KvCommand, value: &[u8])
 /// is not printed, because `ios undo` with it would undo the earlier write.
 fn show_revision(global: &Global, revision: Revision, has_changed: bool) {
     if global.show_revision {
-        notice(if has_changed { format!("revision {revision}") } else { "no key has changed".to_owned() });
+        print_notice(if has_changed { format!("revision {revision}") } else { "no key has changed".to_owned() });
     }
 }
 
 /// Implements `--show-revision` for a command whose changes may span several revisions.
 fn show_final_revision(global: &Global, revision: Revision) {
     if global.show_revision {
-        notice(format_args!("now at revision {revision}"));
+        print_notice(format_args!("now at revision {revision}"));
     }
 }
 
@@ -181,7 +185,7 @@ fn put_with_ttl(
     ttl: Nanos,
 ) -> Result<Exit, CommandError> {
     let mut put = put.clone();
-    let granted = connection::grant(store, ttl)?;
+    let granted = connection::grant_lease(store, ttl)?;
     if let KvCommand::Put { lease, .. } = &mut put {
         *lease = Some(PutLease::To(granted));
     }
@@ -226,7 +230,7 @@ fn read_value(file: &Path) -> Result<Vec<u8>, CommandError> {
     Ok(value)
 }
 
-fn operation(command: &KvCommand, value: &[u8]) -> iosdb_client::Operation {
+fn to_operation(command: &KvCommand, value: &[u8]) -> iosdb_client::Operation {
     fn single_key(key: &OsString) -> Range<'_> {
         Range::new(Keys::One(key.as_bytes()))
     }
@@ -309,11 +313,11 @@ fn format_response(command: &KvCommand, result: &KeyResult, revision: Revision, 
         (OutputForm::Format(Format::Simple), result) => simple_output(result),
         (OutputForm::Format(Format::Json), result) => {
             let mut line =
-                serde_json::to_vec(&json(command, result, revision)).expect("a JSON value can be serialized");
+                serde_json::to_vec(&result_json(command, result, revision)).expect("a JSON value can be serialized");
             line.push(b'\n');
             line
         }
-        (OutputForm::Format(Format::Table | Format::Wide), result) => table(command, result),
+        (OutputForm::Format(Format::Table | Format::Wide), result) => result_table(command, result),
     };
     CommandOutput { text, notice, exit }
 }
@@ -322,11 +326,11 @@ fn execute(store: &Store, command: &KvCommand, value: &[u8]) -> Result<(KeyResul
     if let KvCommand::Count { .. } = command {
         return lists::count_keys(store.range("")).map(|(count, revision)| (KeyResult::Count(count), revision));
     }
-    let Executed { revision, result } = store.execute(operation(command, value))?;
-    Ok((key_result(command, result).ok_or(StoreError::UnexpectedReply)?, revision))
+    let Executed { revision, result } = store.execute(to_operation(command, value))?;
+    Ok((to_key_result(command, result).ok_or(StoreError::UnexpectedReply)?, revision))
 }
 
-fn key_result(command: &KvCommand, result: OperationResult) -> Option<KeyResult> {
+fn to_key_result(command: &KvCommand, result: OperationResult) -> Option<KeyResult> {
     Some(match result {
         OperationResult::Found(entries) if matches!(command, KvCommand::Exists { .. }) => {
             KeyResult::Exists(entries.first().map(|(_, value)| value.metadata()))
@@ -385,12 +389,12 @@ fn result_text(result: &KeyResult) -> String {
     match result {
         KeyResult::Written | KeyResult::Deleted(_) | KeyResult::Done => "OK".to_owned(),
         KeyResult::Number(number) => number.to_string(),
-        KeyResult::CreatedKey(key) => cell(key),
+        KeyResult::CreatedKey(key) => format_cell(key),
         KeyResult::Exists(metadata) => metadata.is_some().to_string(),
         KeyResult::Count(count) => count.to_string(),
         KeyResult::Swapped => "true".to_owned(),
         KeyResult::NotSwapped(_) => "false".to_owned(),
-        KeyResult::Value(value) => value.as_ref().map_or_else(|| "-".to_owned(), |value| cell(&value.bytes)),
+        KeyResult::Value(value) => value.as_ref().map_or_else(|| "-".to_owned(), |value| format_cell(&value.bytes)),
     }
 }
 
@@ -415,7 +419,7 @@ fn name_and_key(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
     (name, key.map(|key| key.as_bytes()))
 }
 
-fn json(command: &KvCommand, result: &KeyResult, revision: Revision) -> Value {
+fn result_json(command: &KvCommand, result: &KeyResult, revision: Revision) -> Value {
     let mut object = Map::new();
     let (name, key) = name_and_key(command);
     object.insert("operation".to_owned(), name.into());
@@ -474,14 +478,14 @@ fn pair_row(key: String, value: String, metadata: Metadata) -> Vec<String> {
     vec![key, value, metadata.created.to_string(), metadata.modified.to_string(), metadata.version.to_string()]
 }
 
-fn table(command: &KvCommand, result: &KeyResult) -> Vec<u8> {
-    let key = || name_and_key(command).1.map_or_else(String::new, cell);
+fn result_table(command: &KvCommand, result: &KeyResult) -> Vec<u8> {
+    let key = || name_and_key(command).1.map_or_else(String::new, format_cell);
     let lines = match result {
         KeyResult::Value(Some(found)) => {
-            columns(&PAIR_HEADING, &[pair_row(key(), cell(&found.bytes), found.metadata())])
+            format_table(&PAIR_HEADING, &[pair_row(key(), format_cell(&found.bytes), found.metadata())])
         }
-        KeyResult::Count(count) => columns(&["COUNT"], &[vec![count.to_string()]]),
-        other => columns(&["KEY", "RESULT"], &[vec![key(), result_text(other)]]),
+        KeyResult::Count(count) => format_table(&["COUNT"], &[vec![count.to_string()]]),
+        other => format_table(&["KEY", "RESULT"], &[vec![key(), result_text(other)]]),
     };
     lines.into_bytes()
 }

@@ -10,7 +10,7 @@
 use crate::{connection, exit::CommandError, options::Global};
 use iosdb_client::{Author, PastChange, Store, StoreError};
 use iosdb_core::{Caller, Revision};
-use iosdb_net::tls::Description;
+use iosdb_net::tls::PemEntry;
 use iosdb_store::{ChangeQuery, Keys};
 use std::{
     collections::BTreeMap,
@@ -20,30 +20,30 @@ use std::{
 
 /// Program names are compared only up to this length. A recorded name is truncated to `Caller::PROGRAM_MAX` bytes, of
 /// which the longest tag takes 22: `#`, 20 digits and a space.
-const COMPARED_BYTES: usize = Caller::PROGRAM_MAX - 22;
+const COMPARED_PROGRAM_NAME_BYTES: usize = Caller::PROGRAM_MAX - 22;
 
 /// The client for the requests of one operation. It switches to a tagged program name only after the first write, so
 /// that an operation of one request adds no row to the store's table of authors.
 pub struct Writer<'a> {
     global: &'a Global,
-    plain: &'a Store,
-    tagged: Option<Store>,
+    untagged_store: &'a Store,
+    tagged_store: Option<Store>,
 }
 
 impl<'a> Writer<'a> {
     pub fn new(global: &'a Global, plain: &'a Store) -> Self {
-        Self { global, plain, tagged: None }
+        Self { global, untagged_store: plain, tagged_store: None }
     }
 
     pub fn store(&self) -> &Store {
-        self.tagged.as_ref().unwrap_or(self.plain)
+        self.tagged_store.as_ref().unwrap_or(self.untagged_store)
     }
 
     /// Records that the operation has written `revision`. After the first call, requests are tagged with that revision.
-    pub fn on_written(&mut self, revision: Revision) -> Result<(), CommandError> {
-        if self.tagged.is_none() {
+    pub fn record_write(&mut self, revision: Revision) -> Result<(), CommandError> {
+        if self.tagged_store.is_none() {
             let name = format!("#{revision} {}", connection::client_name(None));
-            self.tagged = Some(connection::open_as(self.global, name)?);
+            self.tagged_store = Some(connection::open_store_as(self.global, name)?);
         }
         Ok(())
     }
@@ -51,7 +51,7 @@ impl<'a> Writer<'a> {
 
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
-        if let Some(store) = &self.tagged {
+        if let Some(store) = &self.tagged_store {
             store.with_timeout(connection::CLOSE_TIMEOUT.into()).close();
         }
     }
@@ -79,24 +79,27 @@ impl OperationId {
     }
 
     pub fn is_same_operation(&self, other: &Self) -> bool {
-        self.first == other.first && self.names() == other.names()
+        self.first == other.first && self.user_and_program() == other.user_and_program()
     }
 
     /// The user and the program name. The address is not compared, because it may change when a command moves to
     /// another member.
-    fn names(&self) -> (Option<&str>, Option<&[u8]>) {
+    fn user_and_program(&self) -> (Option<&str>, Option<&[u8]>) {
         let Author::Client { user, program, .. } = &self.author else { return (None, None) };
-        (user.as_deref(), program.as_deref().map(|name| &name.as_bytes()[..name.len().min(COMPARED_BYTES)]))
+        (
+            user.as_deref(),
+            program.as_deref().map(|name| &name.as_bytes()[..name.len().min(COMPARED_PROGRAM_NAME_BYTES)]),
+        )
     }
 }
 
 /// Consecutive revisions of one operation, with no change by anyone else between them.
-pub struct Stretch {
+pub struct RevisionRun {
     pub first: Revision,
     pub last: Revision,
     /// The lowest and the highest key that these revisions change.
     pub keys: [Vec<u8>; 2],
-    /// Whether a later stretch changes one of these keys again.
+    /// Whether a later run changes one of these keys again.
     pub is_overwritten: bool,
 }
 
@@ -110,7 +113,7 @@ pub fn widen_key_bounds([lowest, highest]: &mut [Vec<u8>; 2], key: &[u8]) {
 }
 
 /// A query for all changes of `keys`, newest first and without values.
-fn query(keys: Keys<'_>) -> ChangeQuery<'_> {
+fn changes_query(keys: Keys<'_>) -> ChangeQuery<'_> {
     let first = Revision(0);
     let last = Revision(u64::MAX);
     ChangeQuery {
@@ -125,7 +128,7 @@ fn query(keys: Keys<'_>) -> ChangeQuery<'_> {
     }
 }
 
-fn find(
+fn find_change(
     store: &Store,
     query: ChangeQuery<'_>,
     is_wanted: impl Fn(&PastChange) -> bool,
@@ -138,30 +141,35 @@ fn find(
 pub fn last_own_change(store: &Store, global: &Global, keys: Keys<'_>) -> Result<Option<PastChange>, StoreError> {
     let own_name = connection::client_name(None);
     let user_in_certificate =
-        || Some(Description::parse(&fs::read(global.tls.cert.as_ref()?).ok()?).first()?.expiry.name.clone());
+        || Some(PemEntry::parse(&fs::read(global.tls.cert.as_ref()?).ok()?).first()?.expiry.name.clone());
     // Anybody can claim the name of a program, so the user must match too. A client without credentials has a user only
     // with `--root-on-loopback`, and that user is root.
     let own_user = global.login.name().map(str::to_owned).or_else(user_in_certificate).unwrap_or("root".to_owned());
     let is_recorded_as =
         |name: &String, program: &str| Caller::ANONYMOUS.with_program(name).borrowed().program() == Some(program);
-    find(store, query(keys), |past| {
+    find_change(store, changes_query(keys), |past| {
         let Author::Client { user, program: Some(program), .. } = &past.author else { return false };
         let names = [&own_name, &format!("#{} {own_name}", OperationId::of(past).first)];
         names.iter().any(|name| is_recorded_as(name, program)) && user.as_ref().is_none_or(|user| *user == own_user)
     })
 }
 
-/// The stretches of the operation that includes `revision`, oldest first, and whether its beginning is compacted.
-pub fn stretches(store: &Store, keys: Keys<'_>, revision: Revision) -> Result<(Vec<Stretch>, bool), StoreError> {
-    let revision_query = ChangeQuery { last: revision, limit: 1, ..query(keys) };
-    let mut id = find(store, revision_query, |past| past.change.revision == revision)?.as_ref().map(OperationId::of);
+/// The revision runs of the operation that includes `revision`, oldest first, and whether its beginning is compacted.
+pub fn revision_runs(
+    store: &Store,
+    keys: Keys<'_>,
+    revision: Revision,
+) -> Result<(Vec<RevisionRun>, bool), StoreError> {
+    let revision_query = ChangeQuery { last: revision, limit: 1, ..changes_query(keys) };
+    let mut id =
+        find_change(store, revision_query, |past| past.change.revision == revision)?.as_ref().map(OperationId::of);
     let first = id.as_ref().map_or(revision, |id| id.first);
-    let mut stretches = Vec::<Stretch>::new();
+    let mut runs = Vec::<RevisionRun>::new();
     let mut is_adjacent = false;
     let mut is_compacted = false;
     let hasher = RandomState::new();
-    let mut stretch_of_key = BTreeMap::new();
-    'scan: for page in store.changes(query(keys)) {
+    let mut run_of_key = BTreeMap::new();
+    'scan: for page in store.changes(changes_query(keys)) {
         let page = page?;
         is_compacted = first < page.oldest;
         for past in page.changes {
@@ -171,29 +179,28 @@ pub fn stretches(store: &Store, keys: Keys<'_>, revision: Revision) -> Result<(V
             if revision < first {
                 break 'scan;
             }
-            let belongs = change_id.first == first
+            let belongs_to_operation = change_id.first == first
                 && id.get_or_insert_with(|| OperationId::of(&past)).is_same_operation(&change_id);
-            match stretches.last_mut() {
-                _ if !belongs => {}
-                Some(stretch) if is_adjacent => {
-                    stretch.first = revision;
-                    widen_key_bounds(&mut stretch.keys, key);
+            match runs.last_mut() {
+                _ if !belongs_to_operation => {}
+                Some(revision_run) if is_adjacent => {
+                    revision_run.first = revision;
+                    widen_key_bounds(&mut revision_run.keys, key);
                 }
-                _ => stretches.push(Stretch {
+                _ => runs.push(RevisionRun {
                     first: revision,
                     last: revision,
                     keys: [key.clone(), key.clone()],
                     is_overwritten: false,
                 }),
             }
-            if belongs {
-                let index = stretches.len() - 1;
-                stretches[index].is_overwritten |=
-                    *stretch_of_key.entry(hasher.hash_one(key)).or_insert(index) != index;
+            if belongs_to_operation {
+                let index = runs.len() - 1;
+                runs[index].is_overwritten |= *run_of_key.entry(hasher.hash_one(key)).or_insert(index) != index;
             }
-            is_adjacent = belongs;
+            is_adjacent = belongs_to_operation;
         }
     }
-    stretches.reverse();
-    Ok((stretches, is_compacted))
+    runs.reverse();
+    Ok((runs, is_compacted))
 }

@@ -20,7 +20,7 @@ fn apply(state: &mut iosdb_store::Store, request: &[u8]) -> EncodedReply {
 }
 
 /// A store that holds `a` = `1` and a key that is not UTF-8.
-fn state() -> iosdb_store::Store {
+fn example_store() -> iosdb_store::Store {
     let mut state = iosdb_store::Store::default();
     for put in [Operation::put(b"a", b"1"), Operation::put(b"b\xff", b"2")] {
         apply(&mut state, &encode_list(&[put]));
@@ -29,15 +29,15 @@ fn state() -> iosdb_store::Store {
 }
 
 /// Checks the output of a command.
-fn check(command: &KvCommand, form: OutputForm, expected: Expect) {
+fn check_output(command: &KvCommand, form: OutputForm, expected: Expect) {
     let (result, revision) = match command {
         KvCommand::Get { .. } | KvCommand::Exists { .. } | KvCommand::Count { .. } => {
-            execute(&Store::from_state(state()), command, &[]).unwrap()
+            execute(&Store::from_state(example_store()), command, &[]).unwrap()
         }
         _ => {
-            let request = Bytes::from(operation(command, &value_to_put(command).unwrap()));
-            let Executed { revision, result } = apply(&mut state(), &request).executed().unwrap();
-            (key_result(command, result).unwrap(), revision)
+            let request = Bytes::from(to_operation(command, &value_to_put(command).unwrap()));
+            let Executed { revision, result } = apply(&mut example_store(), &request).executed().unwrap();
+            (to_key_result(command, result).unwrap(), revision)
         }
     };
     let printed = format_response(command, &result, revision, form);
@@ -50,10 +50,10 @@ fn check_list(format: Format, keys_only: bool, expected: Expect) {
     let mut listing = Listing::new(format, keys_only);
     let part = if keys_only { Part::Keys } else { Part::Entries };
     let pages = [(&b""[..], 1), (b"b", 9)].map(|(from, limit)| {
-        let mut pages = Store::from_state(state()).select(Keys::From(from)).limit(limit).pages(part);
-        listing.page(&pages.next().unwrap().unwrap().entries)
+        let mut pages = Store::from_state(example_store()).select(Keys::From(from)).limit(limit).pages(part);
+        listing.format_page(&pages.next().unwrap().unwrap().entries)
     });
-    expected.assert_eq(&String::from_utf8_lossy(&[pages.concat(), listing.end(false, Revision(3))].concat()));
+    expected.assert_eq(&String::from_utf8_lossy(&[pages.concat(), listing.format_end(false, Revision(3))].concat()));
 }
 
 fn get(key: &str) -> KvCommand {
@@ -83,7 +83,7 @@ const TABLE: OutputForm = OutputForm::Format(Format::Table);
 
 #[test]
 fn simple_format_matches_the_interactive_client() {
-    check(
+    check_output(
         &get("a"),
         SIMPLE,
         expect![[r#"
@@ -91,7 +91,7 @@ fn simple_format_matches_the_interactive_client() {
         exit 0
     "#]],
     );
-    check(
+    check_output(
         &get("x"),
         SIMPLE,
         expect![[r#"
@@ -99,7 +99,7 @@ fn simple_format_matches_the_interactive_client() {
         exit 3
     "#]],
     );
-    check(
+    check_output(
         &put("a", "2"),
         SIMPLE,
         expect![[r#"
@@ -107,7 +107,7 @@ fn simple_format_matches_the_interactive_client() {
         exit 0
     "#]],
     );
-    check(
+    check_output(
         &delete("x"),
         SIMPLE,
         expect![[r#"
@@ -115,7 +115,7 @@ fn simple_format_matches_the_interactive_client() {
         exit 0
     "#]],
     );
-    check(
+    check_output(
         &KvCommand::Exists { key: "x".into() },
         SIMPLE,
         expect![[r#"
@@ -123,7 +123,7 @@ fn simple_format_matches_the_interactive_client() {
         exit 3
     "#]],
     );
-    check(
+    check_output(
         &KvCommand::Count { prefix_argument: None, prefix: Prefix::default(), at: None },
         SIMPLE,
         expect![[r#"
@@ -137,7 +137,7 @@ fn simple_format_matches_the_interactive_client() {
 fn compare_and_set_reports_its_result() {
     let cas =
         |old: &str| KvCommand::Cas { key: "a".into(), first: old.into(), second: Some("9".into()), absent: false };
-    check(
+    check_output(
         &cas("1"),
         SIMPLE,
         expect![[r#"
@@ -145,7 +145,7 @@ fn compare_and_set_reports_its_result() {
         exit 0
     "#]],
     );
-    check(
+    check_output(
         &cas("2"),
         SIMPLE,
         expect![[r#"
@@ -159,7 +159,7 @@ fn compare_and_set_reports_its_result() {
 #[test]
 fn a_key_is_created_only_if_it_is_absent() {
     let create = |key: &str| KvCommand::Cas { key: key.into(), first: "9".into(), second: None, absent: true };
-    check(
+    check_output(
         &create("new"),
         SIMPLE,
         expect![[r#"
@@ -167,7 +167,7 @@ fn a_key_is_created_only_if_it_is_absent() {
         exit 0
     "#]],
     );
-    check(
+    check_output(
         &create("a"),
         SIMPLE,
         expect![[r#"
@@ -195,14 +195,14 @@ fn raw_output_is_only_the_value_bytes() {
             selection,
         }
     };
-    check(
+    check_output(
         &get("a"),
         OutputForm::Raw,
         expect![[r#"
         1exit 0
     "#]],
     );
-    check(
+    check_output(
         &get("x"),
         OutputForm::Raw,
         expect![[r#"
@@ -266,7 +266,7 @@ fn paginated_list_prints_as_one_list() {
 
 #[test]
 fn json_includes_revisions() {
-    check(
+    check_output(
         &get("a"),
         JSON,
         expect![[r#"
@@ -274,7 +274,7 @@ fn json_includes_revisions() {
             exit 0
         "#]],
     );
-    check(
+    check_output(
         &get("x"),
         JSON,
         expect![[r#"
@@ -283,7 +283,7 @@ fn json_includes_revisions() {
         exit 3
     "#]],
     );
-    check(
+    check_output(
         &put("a", "2"),
         JSON,
         expect![[r#"
@@ -291,7 +291,7 @@ fn json_includes_revisions() {
             exit 0
         "#]],
     );
-    check(
+    check_output(
         &KvCommand::Exists { key: "a".into() },
         JSON,
         expect![[r#"
@@ -303,7 +303,7 @@ fn json_includes_revisions() {
 
 #[test]
 fn tables_have_a_heading() {
-    check(
+    check_output(
         &get("a"),
         TABLE,
         expect![[r#"
@@ -312,7 +312,7 @@ fn tables_have_a_heading() {
             exit 0
         "#]],
     );
-    check(
+    check_output(
         &KvCommand::Count { prefix_argument: None, prefix: Prefix::default(), at: None },
         TABLE,
         expect![[r#"
@@ -321,7 +321,7 @@ fn tables_have_a_heading() {
         exit 0
     "#]],
     );
-    check(
+    check_output(
         &delete("a"),
         TABLE,
         expect![[r#"

@@ -4,7 +4,7 @@ use super::{insert_bytes, insert_metadata, outcome_error, show_final_revision, s
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{columns, data, line},
+    process::output::{format_table, print_bytes, print_line},
 };
 use iosdb_client::Store;
 use iosdb_core::service::Access;
@@ -30,17 +30,17 @@ pub fn run(store: &Store, global: &Global, input_line: &str) -> Result<Exit, Com
             let message = "the results do not fit into one reply; read fewer keys in one transaction, or add --limit";
             return Err(CommandError::new(Exit::Error, message));
         }
-        let results: Vec<Value> = outcomes.iter().map(result).collect();
+        let results: Vec<Value> = outcomes.iter().map(result_to_json).collect();
         let object = json!({"operation": "transaction", "revision": response.revision.0, "results": results});
-        return line(object).map(|()| exit);
+        return print_line(object).map(|()| exit);
     }
     let mut text = text::format_reply(&request, &response.reply)
         .map_err(|text| CommandError::new(Exit::Error, String::from_utf8_lossy(&text)))?;
     text.push(b'\n');
     if matches!(global.output, Some(Format::Table | Format::Wide)) {
-        text = columns(&["RESULT"], &[vec![String::from_utf8_lossy(&text).trim_end().to_owned()]]).into_bytes();
+        text = format_table(&["RESULT"], &[vec![String::from_utf8_lossy(&text).trim_end().to_owned()]]).into_bytes();
     }
-    data(&text).map(|()| exit)
+    print_bytes(&text).map(|()| exit)
 }
 
 fn has_changed(outcome: &OperationReply<'_>) -> bool {
@@ -58,7 +58,7 @@ fn conditions_held(outcome: &OperationReply<'_>) -> bool {
 }
 
 /// The result of one operation as JSON.
-fn result(outcome: &OperationReply<'_>) -> Value {
+fn result_to_json(outcome: &OperationReply<'_>) -> Value {
     match outcome {
         OperationReply::Found(found) => json!({
             "count": found.count,
@@ -70,7 +70,7 @@ fn result(outcome: &OperationReply<'_>) -> Value {
         OperationReply::Number(number) => json!({"value": number}),
         OperationReply::CreatedKey(key) => bytes_object("created_key", key),
         OperationReply::Branch { succeeded, outcomes } => {
-            json!({"held": succeeded, "results": outcomes.iter().map(result).collect::<Vec<_>>()})
+            json!({"held": succeeded, "results": outcomes.iter().map(result_to_json).collect::<Vec<_>>()})
         }
         OperationReply::LeasePage(_) | OperationReply::UndoPlan(_) => json!({}),
         OperationReply::Granted { lease, ttl } => json!({"lease": lease.to_string(), "ttl_ns": ttl.0}),

@@ -2,11 +2,11 @@
 
 use super::{arguments::Watch as Arguments, exec::Runner, insert_bytes, insert_metadata};
 use crate::{
-    connection::{check_cluster, check_ports, endpoints},
+    connection::{check_same_cluster, endpoints, probe_endpoints},
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::{
-        output::{aligned, cell, data, field, notice},
+        output::{align_columns, format_cell, format_field, print_bytes, print_notice},
         signals,
     },
 };
@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// How often an idle watch checks that its cluster has not been replaced.
-const CHECK_INTERVAL: Nanos = Nanos::millis(500);
+const CLUSTER_CHECK_INTERVAL: Nanos = Nanos::millis(500);
 
 /// Runs the watch until it fails or a signal stops the process.
 pub fn run(store: &Store, global: &Global, arguments: &Arguments) -> Result<Exit, CommandError> {
@@ -34,7 +34,7 @@ pub fn run(store: &Store, global: &Global, arguments: &Arguments) -> Result<Exit
     }
     signals::exit_on_stop()?;
     let from = match from {
-        Some(revision) => check_ports(&endpoints(global)?).map(|()| revision)?,
+        Some(revision) => probe_endpoints(&endpoints(global)?).map(|()| revision)?,
         None => latest_revision(store, keys)?.next(),
     };
     let mut watch = start_watch(store.select(keys).previous_values(global.output == Some(Format::Json)), from)?;
@@ -42,7 +42,7 @@ pub fn run(store: &Store, global: &Global, arguments: &Arguments) -> Result<Exit
     loop {
         match next_changes(store, &mut watch, None)? {
             Ok(changes) if changes.is_empty() => {}
-            Ok(changes) => data(&printer.render(&changes))?,
+            Ok(changes) => print_bytes(&printer.render(&changes))?,
             Err(rejection) => return Err(rejection_error(from, &rejection)),
         }
     }
@@ -61,22 +61,22 @@ fn run_command(
     let revision = latest_revision(store, keys)?;
     let mut runner = Runner::new(global, command)?;
     let from = from.unwrap_or(revision.next());
-    runner.trigger("start", key, revision);
+    runner.schedule_run("start", key, revision);
     let mut watch = start_watch(store.select(keys), from)?;
     loop {
         let timeout = runner.poll()?;
         match next_changes(store, &mut watch, timeout)? {
             Ok(changes) => {
                 if let Some(change) = changes.last() {
-                    runner.trigger(event_name(change), &change.key, change.revision);
+                    runner.schedule_run(event_name(change), &change.key, change.revision);
                 }
             }
             // The command needs only the latest state, so missed changes do no harm. If the latest revision cannot be
             // read, the oldest retained revision is used instead.
             Err(Rejection::Compacted { oldest }) => {
-                notice("changes were missed, because they are compacted; the command runs with IOS_EVENT=start");
+                print_notice("changes were missed, because they are compacted; the command runs with IOS_EVENT=start");
                 let revision = latest_revision(store, keys).unwrap_or(oldest);
-                runner.trigger("start", key, revision);
+                runner.schedule_run("start", key, revision);
                 watch = start_watch(store.select(keys), revision.next())?;
             }
             Err(rejection) => return Err(rejection_error(from, &rejection)),
@@ -85,7 +85,7 @@ fn run_command(
 }
 
 fn start_watch(range: Range, from: Revision) -> Result<Watch, StoreError> {
-    range.watch_from(from).inspect(|_| notice(format_args!("watching from revision {from}")))
+    range.watch_from(from).inspect(|_| print_notice(format_args!("watching from revision {from}")))
 }
 
 /// Waits for changes. Returns an empty list if the timeout expires or another thread wakes this one.
@@ -94,9 +94,9 @@ fn next_changes(
     watch: &mut Watch,
     timeout: Option<Nanos>,
 ) -> Result<Result<Vec<Change>, Rejection>, CommandError> {
-    let timeout = timeout.unwrap_or(Nanos::FOREVER).min(CHECK_INTERVAL);
+    let timeout = timeout.unwrap_or(Nanos::FOREVER).min(CLUSTER_CHECK_INTERVAL);
     match watch.next_batch(timeout.into()).expect("a watch is not read after its error") {
-        Ok(changes) if changes.is_empty() => check_cluster(store).map(|()| Ok(changes)),
+        Ok(changes) if changes.is_empty() => check_same_cluster(store).map(|()| Ok(changes)),
         Err(StoreError::NotDone(WhyNotDone::Refused(rejection))) => Ok(Err(rejection)),
         result => Ok(Ok(result?)),
     }
@@ -123,16 +123,18 @@ struct Printer {
 impl Printer {
     fn render(&mut self, changes: &[Change]) -> Vec<u8> {
         match self.format {
-            Format::Simple => changes.iter().flat_map(line).collect(),
-            Format::Json => changes.iter().flat_map(|change| format!("{}\n", json(change)).into_bytes()).collect(),
+            Format::Simple => changes.iter().flat_map(change_line).collect(),
+            Format::Json => {
+                changes.iter().flat_map(|change| format!("{}\n", change_json(change)).into_bytes()).collect()
+            }
             Format::Table | Format::Wide => {
                 let heading = self.widths.is_none().then(|| ["REVISION", "EVENT", "KEY", "VALUE"].map(str::to_owned));
                 let rows = changes.iter().map(|change @ Change { revision, key, value, .. }| {
                     let value = value.as_ref().map_or(&[][..], AsRef::as_ref);
-                    [revision.to_string(), event_name(change).to_owned(), cell(key), cell(value)]
+                    [revision.to_string(), event_name(change).to_owned(), format_cell(key), format_cell(value)]
                 });
                 let rows: Vec<Vec<String>> = heading.into_iter().chain(rows).map(Vec::from).collect();
-                aligned(self.widths.get_or_insert([0; 4]), &rows).into_bytes()
+                align_columns(self.widths.get_or_insert([0; 4]), &rows).into_bytes()
             }
         }
     }
@@ -142,13 +144,13 @@ fn event_name(change: &Change) -> &'static str {
     if change.value.is_none() { "delete" } else { "put" }
 }
 
-fn line(change @ Change { revision, key, value, .. }: &Change) -> Vec<u8> {
+fn change_line(change @ Change { revision, key, value, .. }: &Change) -> Vec<u8> {
     let line_start = format!("{revision} {} ", event_name(change));
-    let value = value.as_ref().map_or(Vec::new(), |value| [b", ", &*field(&value.bytes)].concat());
-    [line_start.as_bytes(), &field(key), &value, b"\n"].concat()
+    let value = value.as_ref().map_or(Vec::new(), |value| [b", ", &*format_field(&value.bytes)].concat());
+    [line_start.as_bytes(), &format_field(key), &value, b"\n"].concat()
 }
 
-pub(super) fn json(change @ Change { revision, key, value, previous }: &Change) -> Value {
+pub(super) fn change_json(change @ Change { revision, key, value, previous }: &Change) -> Value {
     let mut object = Map::new();
     object.insert("event".to_owned(), event_name(change).into());
     object.insert("revision".to_owned(), revision.0.into());

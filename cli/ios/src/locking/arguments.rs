@@ -1,6 +1,6 @@
 //! The commands for locks, elections and semaphores, and their options.
 
-use crate::options::{duration_or_zero, ttl};
+use crate::options::{parse_duration_or_zero, parse_ttl};
 use clap::{Args, Subcommand, value_parser};
 use iosdb_core::Nanos;
 use iosdb_store::recipes::PERMITS_MAX;
@@ -21,7 +21,7 @@ pub enum LockingCommand {
         name: OsString,
         /// Skip the command, with exit code 3, if a successful run on any host began within this period. The period is
         /// shortened by 10%, but by at most 10 minutes, so that the next start by cron is not skipped
-        #[arg(long, value_name = "TIME", value_parser = ttl)]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
         once_per: Option<Nanos>,
         #[command(flatten)]
         run: RunOptions,
@@ -82,7 +82,7 @@ pub struct Register {
     /// Value to write
     pub value: OsString,
     /// Time to live: the key expires this long after this client stops refreshing it
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_ttl)]
     pub ttl: Nanos,
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
@@ -92,10 +92,10 @@ pub struct Register {
 #[derive(Args, Clone, Debug)]
 pub struct RunOptions {
     /// Time to live: the lock expires this long after this client stops refreshing it
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_ttl)]
     pub ttl: Nanos,
     /// Wait at most this long for other holders, then exit with 9 [default: wait for ever]
-    #[arg(long, value_name = "TIME", value_parser = duration_or_zero)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_or_zero)]
     pub wait: Option<Nanos>,
     /// Do not wait for other holders; the same as --wait 0s
     #[arg(long, conflicts_with = "wait")]

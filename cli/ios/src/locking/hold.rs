@@ -3,16 +3,16 @@
 
 use super::{CLUSTER_CHECK_INTERVAL, LockEvent, arguments::RunOptions, once::Period, printable};
 use crate::{
-    children::{CommandEvent, CommandExit, Deadline, GRACE_MAX, Launcher, Policy},
-    connection::check_cluster,
+    children::{CommandEvent, CommandExit, Deadline, GRACE_MAX, Launcher, TerminationPolicy},
+    connection::check_same_cluster,
     exit::{CommandError, Exit},
     options::Global,
-    process::{output::notice, signals},
+    process::{output::print_notice, signals},
 };
 use iosdb_client::Store;
 use iosdb_core::{Nanos, Time};
 use iosdb_net::clock::{Clock, until};
-use iosdb_store::recipes::{End, Holding, LockRequest, LockRequestOptions, Report, Target};
+use iosdb_store::recipes::{EndReason, LockOwnership, LockRequest, LockRequestOptions, Report, Target};
 use signal_hook::consts::SIGWINCH;
 use std::{
     ffi::{OsStr, OsString},
@@ -28,7 +28,7 @@ const REVOKED_GRACE: Nanos = Nanos::millis(250);
 /// Killing takes time, so SIGKILL is sent TTL / 20 before the lease expires. This is the upper limit of that margin.
 const KILL_MARGIN_MAX: Nanos = Nanos::secs(1);
 
-struct Holder<'a> {
+struct LockHolder<'a> {
     store: &'a Store,
     timeout: Nanos,
     target: Target,
@@ -38,7 +38,7 @@ struct Holder<'a> {
     clock: Clock,
     started_at: Time,
     /// The details from the latest report that the lock is held.
-    holding: Option<Holding>,
+    holding: Option<LockOwnership>,
     /// The key directly ahead of this client's key in the queue.
     predecessor: Option<Vec<u8>>,
     /// The last error that was printed.
@@ -55,15 +55,15 @@ pub fn run(
     once_per: Option<Nanos>,
 ) -> Result<i32, CommandError> {
     let grace = Nanos(arguments.ttl.0 / 3).min(GRACE_MAX);
-    let launcher = Launcher::new(global, &arguments.command, Policy { grace, allows_daemons: false })?;
-    let (sender, events) = super::events()?;
+    let launcher = Launcher::new(global, &arguments.command, TerminationPolicy { grace, allows_daemons: false })?;
+    let (sender, events) = super::event_channel()?;
     let timeout = global.timeout;
     let mut clock = Clock::default();
     let started_at = clock.now();
     let holding = None;
     let predecessor = None;
     let last_error = None;
-    let mut holder = Holder {
+    let mut holder = LockHolder {
         store,
         timeout,
         target,
@@ -94,14 +94,14 @@ pub fn run(
     let command_exit = holder.supervise(&launcher, &holding)?;
     if command_exit.was_interrupted {
         let code = command_exit.code;
-        notice(format_args!(
+        print_notice(format_args!(
             "ios: the lock could not be kept, so the command was interrupted; it ended with exit code {code}"
         ));
         return Ok(EXIT_LOCK_LOST);
     }
     match period {
         Some((period, _)) if command_exit.code == 0 => {
-            period.record(&store.with_timeout(timeout.max(arguments.ttl).into()), &holder.target.value)?;
+            period.record_success(&store.with_timeout(timeout.max(arguments.ttl).into()), &holder.target.value)?;
         }
         Some((period, _)) => period.cancel(store),
         None => {}
@@ -109,7 +109,7 @@ pub fn run(
     Ok(command_exit.code)
 }
 
-impl Holder<'_> {
+impl LockHolder<'_> {
     fn enqueue(&mut self) -> Result<(), CommandError> {
         self.holding = None;
         self.predecessor = None;
@@ -126,7 +126,7 @@ impl Holder<'_> {
 
     /// When the command must be stopped unless the lease is refreshed: SIGTERM a third of the TTL before the lease
     /// expires, and SIGKILL just before it expires.
-    fn deadline(&self, holding: &Holding) -> Deadline {
+    fn command_deadline(&self, holding: &LockOwnership) -> Deadline {
         let ttl = self.arguments.ttl.0;
         let kill_at = holding.until - Nanos(ttl / 20).min(KILL_MARGIN_MAX);
         Deadline { terminate_at: holding.until - Nanos(ttl / 3), kill_at }
@@ -134,12 +134,13 @@ impl Holder<'_> {
 
     /// Waits until the lock is held and its lease has enough time left to start the command. If a stop signal arrives
     /// first, returns `Ok(Err(signal))`.
-    fn acquire(&mut self) -> Result<Result<Holding, i32>, CommandError> {
+    fn acquire(&mut self) -> Result<Result<LockOwnership, i32>, CommandError> {
         let wait = if self.arguments.r#try { Nanos::ZERO } else { self.arguments.wait.unwrap_or(Nanos::FOREVER) };
         let mut check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
         loop {
             let now = self.clock.now();
-            let usable_holding = self.holding.clone().filter(|holding| now < self.deadline(holding).terminate_at);
+            let usable_holding =
+                self.holding.clone().filter(|holding| now < self.command_deadline(holding).terminate_at);
             let wait_deadline = match (&usable_holding, &self.predecessor) {
                 // The lock is held, but events that have already arrived are handled first.
                 (Some(_), _) => now,
@@ -153,11 +154,11 @@ impl Holder<'_> {
                 Ok(LockEvent::Signal(signal)) if signals::is_stop(signal) => return Ok(Err(signal)),
                 Ok(LockEvent::Signal(SIGWINCH) | LockEvent::Command(_)) => {}
                 Ok(LockEvent::Signal(signal)) => {
-                    notice(format_args!("{} ignored: no command is running", signals::name(signal)))
+                    print_notice(format_args!("{} ignored: no command is running", signals::name(signal)))
                 }
                 Ok(LockEvent::ClusterReplaced(_)) => unreachable!("only `ios register` sends this event"),
                 Err(_) if check_at < wait_deadline => {
-                    check_cluster(self.store)?;
+                    check_same_cluster(self.store)?;
                     check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
                 }
                 Err(_) => return usable_holding.map(Ok).ok_or_else(|| self.not_obtained_error()),
@@ -171,7 +172,7 @@ impl Holder<'_> {
                 // With `--try` or `--conflict-exit-code` nothing is printed, because cron mails any output, and waiting
                 // is not an error.
                 if wait > Nanos::ZERO && self.arguments.conflict_exit_code.is_none() {
-                    notice(format_args!("waiting: {} is ahead", predecessor.escape_ascii()));
+                    print_notice(format_args!("waiting: {} is ahead", predecessor.escape_ascii()));
                 }
                 self.predecessor = Some(predecessor.to_vec());
             }
@@ -179,12 +180,12 @@ impl Holder<'_> {
                 self.holding = Some(holding);
                 self.predecessor = None;
             }
-            Report::Retrying { why: reason } => self.report_retry(reason),
-            Report::Ended(End::Failed(reason)) => {
+            Report::Retrying { reason } => self.report_retry(reason),
+            Report::Ended(EndReason::Failed(reason)) => {
                 return Err(CommandError::new(Exit::NotDone, format!("not obtained: {reason}")));
             }
             Report::Ended(_) => {
-                notice("the lock was lost before the command could start; waiting for it again");
+                print_notice("the lock was lost before the command could start; waiting for it again");
                 self.enqueue()?;
             }
             Report::Proclaimed { .. } | Report::NotProclaimed { .. } | Report::Leader(_) => {}
@@ -194,7 +195,7 @@ impl Holder<'_> {
 
     fn report_retry(&mut self, reason: String) {
         if self.last_error.as_ref() != Some(&reason) {
-            notice(format_args!("trying again: {reason}"));
+            print_notice(format_args!("trying again: {reason}"));
             self.last_error = Some(reason);
         }
     }
@@ -220,36 +221,36 @@ impl Holder<'_> {
     }
 
     /// Runs the command, and returns when all its processes have exited.
-    fn supervise(&mut self, launcher: &Launcher, holding: &Holding) -> Result<CommandExit, CommandError> {
+    fn supervise(&mut self, launcher: &Launcher, holding: &LockOwnership) -> Result<CommandExit, CommandError> {
         let fence = holding.fence.as_ref().expect("a claim with a target has a fence");
         let token = OsString::from(fence.token.to_string());
         let environment = [("IOS_LOCK_TOKEN", token), ("IOS_LOCK_KEY", OsStr::from_bytes(&fence.key).to_owned())];
         let sender = self.sender.clone();
         let notify = move |event| drop(sender.send(LockEvent::Command(event)));
-        let command = launcher.start(&environment, self.deadline(holding), notify)?;
+        let command = launcher.start(&environment, self.command_deadline(holding), notify)?;
         let mut is_lost = false;
         let mut survivors = None;
         loop {
             match self.events.recv().expect("the holder has a sender") {
                 LockEvent::Report(Report::Held(holding) | Report::Unconfirmed(holding)) => {
-                    command.extend(self.deadline(&holding))
+                    command.extend_deadline(self.command_deadline(&holding))
                 }
-                LockEvent::Report(Report::Retrying { why: reason }) => self.report_retry(reason),
+                LockEvent::Report(Report::Retrying { reason }) => self.report_retry(reason),
                 LockEvent::Report(Report::Ended(end)) => {
                     command.stop(REVOKED_GRACE);
                     is_lost = true;
                     match end {
-                        End::Failed(reason) => notice(format_args!("the lock is lost: {reason}")),
-                        _ => notice("the lock is lost"),
+                        EndReason::Failed(reason) => print_notice(format_args!("the lock is lost: {reason}")),
+                        _ => print_notice("the lock is lost"),
                     }
                 }
                 LockEvent::Report(_) => {}
                 LockEvent::ClusterReplaced(_) => unreachable!("only `ios register` sends this event"),
                 LockEvent::Signal(signal) => command.signal(signal),
-                LockEvent::Command(CommandEvent::Notice(text)) => notice(text),
+                LockEvent::Command(CommandEvent::Notice(text)) => print_notice(text),
                 LockEvent::Command(CommandEvent::Survivors(names)) => {
                     if !is_lost {
-                        notice(format_args!("keeping the lock, because this still runs after SIGKILL: {names}"));
+                        print_notice(format_args!("keeping the lock, because this still runs after SIGKILL: {names}"));
                     }
                     survivors = Some(names);
                 }

@@ -5,7 +5,7 @@ use crate::{
     connection::{point_in_time::cluster_clock_offset_ms, with_store},
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{columns, data, line},
+    process::output::{format_table, print_bytes, print_line},
 };
 use iosdb_core::{Nanos, UnixTime};
 use iosdb_net::clock::unix_ns;
@@ -33,14 +33,14 @@ pub fn run(global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
         Ok(())
     })?;
     let now = UnixTime::from_nanos(unix_ns()).shifted(cluster_clock_offset_ms(global)?);
-    let rows = || listing.queues(b"").flat_map(|queue| rows(&queue, now)).collect::<Vec<_>>();
+    let rows = || listing.queues(b"").flat_map(|queue| queue_rows(&queue, now)).collect::<Vec<_>>();
     match global.output.unwrap_or(Format::Table) {
         Format::Json => {
             let locks: Vec<Value> = listing.queues(b"").map(|queue| to_json(&queue, now)).collect();
-            line(json!({ "locks": locks }))?
+            print_line(json!({ "locks": locks }))?
         }
-        Format::Simple => rows().iter().try_for_each(|row| line(row.join(", ")))?,
-        Format::Table | Format::Wide => data(columns(&HEADING, &rows()).as_bytes())?,
+        Format::Simple => rows().iter().try_for_each(|row| print_line(row.join(", ")))?,
+        Format::Table | Format::Wide => print_bytes(format_table(&HEADING, &rows()).as_bytes())?,
     }
     Ok(Exit::Ok)
 }
@@ -59,7 +59,7 @@ fn format_age(age: Nanos) -> String {
     }
 }
 
-fn rows(queue: &Queue<'_>, now: UnixTime) -> Vec<Vec<String>> {
+fn queue_rows(queue: &Queue<'_>, now: UnixTime) -> Vec<Vec<String>> {
     let cell = |text: Option<String>| text.map_or("-".to_owned(), |text| printable(text.as_bytes()));
     let kind = if queue.permits == 1 { queue.kind.to_owned() } else { format!("{}({})", queue.kind, queue.permits) };
     let row = |(position, participant): (usize, Participant<'_>)| {

@@ -10,7 +10,7 @@ mod register;
 
 use crate::{
     children::CommandEvent,
-    connection::{CLOSE_TIMEOUT, check_cluster, check_ports, client_name, client_options, endpoints},
+    connection::{CLOSE_TIMEOUT, check_same_cluster, client_name, client_options, endpoints, probe_endpoints},
     exit::{CommandError, Exit},
     options::{Global, client_tls::tls},
     process::signals,
@@ -21,7 +21,7 @@ use iosdb_core::Nanos;
 use iosdb_net::clock::{Clock, unix_ns, until};
 use iosdb_store::{
     files::backup::utc,
-    recipes::{End, Observer, Report, Target},
+    recipes::{EndReason, Observer, Report, Target},
 };
 use std::{
     ffi::OsStr,
@@ -31,32 +31,35 @@ use std::{
 
 /// A message shows at most this many characters of a value.
 const SHOWN_CHARS_MAX: usize = 300;
-/// The interval at which [`check_cluster`] is called while `ios` waits for a lock or for a new leader.
+/// The interval at which [`check_same_cluster`] is called while `ios` waits for a lock or for a new leader.
 const CLUSTER_CHECK_INTERVAL: Nanos = Nanos::millis(500);
 
 pub fn run(global: &Global, command: &LockingCommand) -> Result<Exit, CommandError> {
     let bytes = |text: &OsStr| text.as_bytes().to_vec();
     match command {
-        LockingCommand::Lock { name, once_per, run } => {
-            hold(global, Target { value: describe_holder(run).into(), ..Target::lock(bytes(name)) }, run, *once_per)
-        }
+        LockingCommand::Lock { name, once_per, run } => hold_lock(
+            global,
+            Target { value: describe_holder(run).into(), ..Target::lock(bytes(name)) },
+            run,
+            *once_per,
+        ),
         LockingCommand::Elect { name, value, run } => {
-            hold(global, Target::election(bytes(name), bytes(value)), run, None)
+            hold_lock(global, Target::election(bytes(name), bytes(value)), run, None)
         }
         LockingCommand::Semaphore { name, permits, run } => {
             let target = Target { value: describe_holder(run).into(), ..Target::semaphore(bytes(name), *permits) };
-            hold(global, target, run, None)
+            hold_lock(global, target, run, None)
         }
         // `register::run` removes its key itself, so a short timeout is enough for closing the client.
         LockingCommand::Register(arguments) => {
             with_store(global, CLOSE_TIMEOUT, |store| register::run(global, store, arguments))
         }
         LockingCommand::Locks { prefix } => list::run(global, prefix.as_deref().unwrap_or_default().as_bytes()),
-        LockingCommand::Leader { name, watch } => leader(global, name.as_bytes(), *watch),
+        LockingCommand::Leader { name, watch } => show_leader(global, name.as_bytes(), *watch),
     }
 }
 
-fn hold(global: &Global, target: Target, run: &RunOptions, once_per: Option<Nanos>) -> Result<Exit, CommandError> {
+fn hold_lock(global: &Global, target: Target, run: &RunOptions, once_per: Option<Nanos>) -> Result<Exit, CommandError> {
     with_store(global, global.timeout, |store| {
         match (hold::run(global, store, target, run, once_per), run.conflict_exit_code) {
             (Err(CommandError { exit: Exit::LockNotAcquired | Exit::False, .. }), Some(code)) => Ok(code.into()),
@@ -84,7 +87,7 @@ fn with_store(
 
 fn connect(global: &Global) -> Result<Store, CommandError> {
     let endpoints = endpoints(global)?;
-    check_ports(&endpoints)?;
+    probe_endpoints(&endpoints)?;
     let mut options = client_options();
     options.program = client_name(Some(std::process::id()));
     Ok(Store::with_tls(endpoints, global.timeout.into(), options, tls())?)
@@ -99,10 +102,10 @@ enum LockEvent {
 }
 
 /// Creates the event channel, and forwards signals to it from now on.
-fn events() -> Result<(Sender<LockEvent>, Receiver<LockEvent>), CommandError> {
+fn event_channel() -> Result<(Sender<LockEvent>, Receiver<LockEvent>), CommandError> {
     let (sender, events) = channel();
     let forward = sender.clone();
-    signals::handle(&signals::FORWARDED, move |signal| drop(forward.send(LockEvent::Signal(signal))))?;
+    signals::spawn_handler(&signals::FORWARDED_SIGNALS, move |signal| drop(forward.send(LockEvent::Signal(signal))))?;
     Ok((sender, events))
 }
 
@@ -122,7 +125,7 @@ fn printable(value: &[u8]) -> String {
     String::from_utf8_lossy(value).chars().take(SHOWN_CHARS_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
-fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandError> {
+fn show_leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandError> {
     signals::exit_on_stop()?;
     let store = connect(global)?;
     let (sender, reports) = channel();
@@ -136,15 +139,15 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandErro
         let wake_at = if has_first_response { now + CLUSTER_CHECK_INTERVAL } else { first_response_deadline };
         let report = match reports.recv_timeout(until(now, wake_at)) {
             Err(RecvTimeoutError::Timeout) if has_first_response => {
-                check_cluster(&store)?;
+                check_same_cluster(&store)?;
                 continue;
             }
             report => report.ok(),
         };
         let exit = match report {
-            Some(Report::Leader(leader)) => election::print(global, name, leader.as_ref())?,
-            Some(Report::Ended(End::Failed(reason))) => return Err(CommandError::new(Exit::NotDone, reason)),
-            Some(Report::Retrying { why: reason }) => {
+            Some(Report::Leader(leader)) => election::print_leader(global, name, leader.as_ref())?,
+            Some(Report::Ended(EndReason::Failed(reason))) => return Err(CommandError::new(Exit::NotDone, reason)),
+            Some(Report::Retrying { reason }) => {
                 last_error = reason;
                 continue;
             }

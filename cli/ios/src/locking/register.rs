@@ -6,11 +6,11 @@
 
 use super::{LockEvent, arguments::Register};
 use crate::{
-    children::{CommandEvent, Deadline, GRACE_MAX, Launcher, Policy},
-    connection::{check_cluster, grant},
+    children::{CommandEvent, Deadline, GRACE_MAX, Launcher, TerminationPolicy},
+    connection::{check_same_cluster, grant_lease},
     exit::{CommandError, Exit},
     options::Global,
-    process::{output::notice, signals},
+    process::{output::print_notice, signals},
 };
 use iosdb_client::{Compare, LeaseId, Operation, Relation, Store, Transaction};
 use iosdb_core::Nanos;
@@ -35,8 +35,9 @@ struct Registration<'a> {
 
 /// Returns the command's exit code.
 pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, CommandError> {
-    let launcher = Launcher::new(global, &arguments.command, Policy { grace: GRACE_MAX, allows_daemons: false })?;
-    let (sender, events) = super::events()?;
+    let launcher =
+        Launcher::new(global, &arguments.command, TerminationPolicy { grace: GRACE_MAX, allows_daemons: false })?;
+    let (sender, events) = super::event_channel()?;
     let key = arguments.key.as_bytes();
     let value = arguments.value.as_bytes();
     let mut registration = Registration { key, value, ttl: arguments.ttl, lease: None, is_written: false };
@@ -56,7 +57,7 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
         })
     });
     if let Some(Err(error)) = registration.lease.map(|lease| store.revoke(lease)) {
-        notice(format_args!("ios: the key may stay until its time to live is over: {error}"));
+        print_notice(format_args!("ios: the key may stay until its time to live is over: {error}"));
     }
     result
 }
@@ -78,7 +79,7 @@ fn supervise(
     loop {
         match events.recv().expect("the signal handler has a sender") {
             LockEvent::Signal(signal) => command.signal(signal),
-            LockEvent::Command(CommandEvent::Notice(text)) => notice(text),
+            LockEvent::Command(CommandEvent::Notice(text)) => print_notice(text),
             LockEvent::Command(CommandEvent::Survivors(survivors)) => {
                 let message = format!("the command has ended, but this still runs after SIGKILL: {survivors}");
                 return Err(CommandError::new(Exit::StillRunning, message));
@@ -87,7 +88,7 @@ fn supervise(
                 return replaced_error.map_or(Ok(command_exit.code), Err);
             }
             LockEvent::ClusterReplaced(error) => {
-                notice("another cluster has replaced the one that held the registration; stopping the command");
+                print_notice("another cluster has replaced the one that held the registration; stopping the command");
                 command.stop(GRACE_MAX);
                 replaced_error = Some(error);
             }
@@ -113,14 +114,14 @@ impl Registration<'_> {
                 _ if stop.try_recv() == Err(TryRecvError::Disconnected) => break,
                 Ok(has_written) => {
                     if last_error_exit.take().is_some() || has_written {
-                        notice(format_args!("{} is registered again", self.key.escape_ascii()));
+                        print_notice(format_args!("{} is registered again", self.key.escape_ascii()));
                     }
                 }
                 Err(error) => {
-                    check_cluster(store)?;
+                    check_same_cluster(store)?;
                     renew_at = renew_at.min(started + RETRY_DELAY);
                     if last_error_exit.replace(error.exit) != Some(error.exit) {
-                        notice(format_args!("ios: {error}. The command runs on; trying again"));
+                        print_notice(format_args!("ios: {error}. The command runs on; trying again"));
                     }
                 }
             }
@@ -135,7 +136,7 @@ impl Registration<'_> {
             _ => {
                 self.lease = None;
                 self.is_written = false;
-                *self.lease.insert(grant(store, self.ttl)?)
+                *self.lease.insert(grant_lease(store, self.ttl)?)
             }
         };
         let key = self.key.escape_ascii();

@@ -3,7 +3,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::line,
+    process::output::print_line,
 };
 use iosdb_admin::{
     diagnosis::last_resorts_section,
@@ -18,14 +18,16 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     super::check_access(&members)?;
     super::report_relayed_members(global, &members)?;
     match global.output.unwrap_or(Format::Table) {
-        Format::Json => line(Value::from_iter(diagnostics.iter().map(|diagnostic| to_json(diagnostic, &members))))?,
-        Format::Simple => diagnostics.iter().map(|diagnostic| diagnostic.to_line(&members)).try_for_each(line)?,
+        Format::Json => {
+            print_line(Value::from_iter(diagnostics.iter().map(|diagnostic| to_json(diagnostic, &members))))?
+        }
+        Format::Simple => diagnostics.iter().map(|diagnostic| diagnostic.to_line(&members)).try_for_each(print_line)?,
         Format::Table | Format::Wide => {
-            diagnostics.iter().map(|diagnostic| diagnostic.paragraph(&members)).try_for_each(line)?;
+            diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members)).try_for_each(print_line)?;
             let remarks = ClusterSurvival::of(&members).map(|survival| survival.notes()).unwrap_or_default();
-            remarks.iter().try_for_each(|remark| line(format_args!("note     {remark}; see `ios quorum`")))?;
-            last_resorts_section(&diagnostics, &members).into_iter().try_for_each(line)?;
-            line(summary(&diagnostics, &members, &commit))?;
+            remarks.iter().try_for_each(|remark| print_line(format_args!("note     {remark}; see `ios quorum`")))?;
+            last_resorts_section(&diagnostics, &members).into_iter().try_for_each(print_line)?;
+            print_line(summary(&diagnostics, &members, &commit))?;
         }
     }
     Ok(if commit.is_err() {

@@ -3,7 +3,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{columns, data, line},
+    process::output::{format_table, print_bytes, print_line},
 };
 use iosdb_admin::health::{self, HealthLine, query_readiness};
 use iosdb_core::Nanos;
@@ -14,14 +14,14 @@ pub fn run(global: &Global, wait: Option<Nanos>) -> Result<Exit, CommandError> {
     super::check_access(&health.members)?;
     super::report_relayed_members(global, &health.members)?;
     match global.output.unwrap_or(Format::Table) {
-        Format::Json => line(Value::from_iter(lines.iter().map(HealthLine::to_json))),
+        Format::Json => print_line(Value::from_iter(lines.iter().map(HealthLine::to_json))),
         Format::Table | Format::Wide => {
             let rows: Vec<Vec<String>> = lines.iter().map(HealthLine::row).collect();
-            let mut text = columns(&["NAME", "ADDRESS", "HEALTH", "TIME"], &rows);
-            lines.iter().filter_map(HealthLine::paragraph).for_each(|paragraph| text += &format!("\n{paragraph}\n"));
-            data(text.as_bytes())
+            let mut text = format_table(&["NAME", "ADDRESS", "HEALTH", "TIME"], &rows);
+            lines.iter().filter_map(HealthLine::to_paragraph).for_each(|paragraph| text += &format!("\n{paragraph}\n"));
+            print_bytes(text.as_bytes())
         }
-        Format::Simple => lines.iter().try_for_each(|health_line| line(health_line.to_line())),
+        Format::Simple => lines.iter().try_for_each(|health_line| print_line(health_line.to_line())),
     }?;
     Ok(if health.commit.is_err() {
         Exit::Unreachable
@@ -33,14 +33,14 @@ pub fn run(global: &Global, wait: Option<Nanos>) -> Result<Exit, CommandError> {
 }
 
 /// Requests `/readyz` from one member. This serves as a health check in container images that have no `curl`.
-pub fn probe(global: &Global, address: &str) -> Result<Exit, CommandError> {
+pub fn probe_readiness(global: &Global, address: &str) -> Result<Exit, CommandError> {
     let (is_ready, text) = query_readiness(address, global.timeout).map_err(|error| {
         let message = format!("{address} does not answer: {error}. --probe needs the address of `ios serve --metrics`");
         CommandError::new(Exit::Unreachable, message)
     })?;
     match global.output {
-        Some(Format::Json) => line(json!({"ready": is_ready, "answer": text.trim_end()})),
-        _ => text.lines().try_for_each(line),
+        Some(Format::Json) => print_line(json!({"ready": is_ready, "answer": text.trim_end()})),
+        _ => text.lines().try_for_each(print_line),
     }?;
     Ok(if is_ready { Exit::Ok } else { Exit::Unhealthy })
 }

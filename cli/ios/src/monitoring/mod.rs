@@ -10,18 +10,21 @@ use crate::{
     connection::endpoints,
     exit::{CommandError, Exit},
     options::Global,
-    process::output::notice,
+    process::output::print_notice,
 };
 use iosdb_admin::members::PolledMember;
 
 /// Prints a notice for each given endpoint that is unreachable from this machine, although its member was reached
 /// through another member. That is only a notice, because the cluster itself has no problem.
 fn report_relayed_members(global: &Global, members: &[PolledMember]) -> Result<(), CommandError> {
-    for member @ PolledMember { endpoint, through, .. } in members {
+    for member @ PolledMember { endpoint, relayed_by: through, .. } in members {
         if let Some(through) = through.as_ref().filter(|through| *through != endpoint)
             && endpoints(global)?.contains(endpoint)
         {
-            notice(format_args!("{} was asked through {through}: {endpoint} does not answer from here", member.name()));
+            print_notice(format_args!(
+                "{} was asked through {through}: {endpoint} does not answer from here",
+                member.name()
+            ));
         }
     }
     Ok(())

@@ -4,7 +4,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{columns, data, line},
+    process::output::{format_table, print_bytes, print_line},
     security::users,
 };
 use iosdb_admin::{
@@ -45,7 +45,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
             .map(|(id, check)| (Some(id), check)),
     );
     if global.output == Some(Format::Json) {
-        line(Value::from_iter(checks.iter().map(|(id, (control, name, verdict))| {
+        print_line(Value::from_iter(checks.iter().map(|(id, (control, name, verdict))| {
             let (result, explanation) = verdict.label_and_explanation();
             json!({ "node": id.map(|id| id.0), "cis": control, "check": name, "result": result, "why": explanation })
         })))?;
@@ -56,8 +56,11 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
                 .map(str::to_owned)
                 .to_vec()
         };
-        data(columns(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(checks.iter().map(row))).as_bytes())?;
-        line(
+        print_bytes(
+            format_table(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(checks.iter().map(row)))
+                .as_bytes(),
+        )?;
+        print_line(
             "CIS controls 2.3 and 2.6 (no automatic certificates) are listed only where they fail. A member's files \
              are checked only if the member runs on this machine",
         )?;
@@ -91,6 +94,7 @@ fn reservations_check(membership: Result<&Membership, &ClusterError>) -> Check {
 fn authentication_check(global: &Global) -> Check {
     let explanation = "every client may do everything; add root and your other users with `ios user add` (with the \
         package, also those in ios.env and backup.env), then run `ios auth enable`";
-    let verdict = users::is_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, explanation.to_owned()));
+    let verdict =
+        users::is_auth_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, explanation.to_owned()));
     ("-", "authentication is on", verdict.unwrap_or_else(|error| Verdict::Unknown(error.message)))
 }

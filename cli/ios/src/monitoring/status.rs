@@ -3,10 +3,10 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{columns, data, format_duration, line},
+    process::output::{format_duration, format_table, print_bytes, print_line},
 };
 use iosdb_admin::{
-    diagnosis::{Diagnostic, diagnose, last_resorts_section, merge_shared},
+    diagnosis::{Diagnostic, diagnose, last_resorts_section, merge_cluster_wide},
     doctor::last_resorts_to_json,
     members::{PolledMember, is_embedded, placement, query_all, statuses},
 };
@@ -20,10 +20,10 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let diagnostics = diagnose(&members);
     let report = StatusReport { members: &members, diagnostics: &diagnostics };
     match global.output.unwrap_or(Format::Table) {
-        Format::Json => line(report.to_json())?,
-        Format::Table => data(report.table(NARROW_COLUMN_COUNT).as_bytes())?,
-        Format::Wide => data(report.table(HEADING.len()).as_bytes())?,
-        Format::Simple => report.lines().iter().try_for_each(line)?,
+        Format::Json => print_line(report.to_json())?,
+        Format::Table => print_bytes(report.table(NARROW_COLUMN_COUNT).as_bytes())?,
+        Format::Wide => print_bytes(report.table(HEADING.len()).as_bytes())?,
+        Format::Simple => report.simple_lines().iter().try_for_each(print_line)?,
     };
     Ok(exit_code_of(&members, &diagnostics))
 }
@@ -66,7 +66,7 @@ struct StatusReport<'a> {
 
 impl StatusReport<'_> {
     /// The first diagnostic about the member at `position` in `members`.
-    fn problem(&self, position: usize) -> Option<&Diagnostic> {
+    fn first_problem_of(&self, position: usize) -> Option<&Diagnostic> {
         self.diagnostics.iter().find(|diagnostic| diagnostic.member == Some(position))
     }
 
@@ -75,7 +75,8 @@ impl StatusReport<'_> {
     }
 
     fn problems(&self) -> impl Iterator<Item = Diagnostic> {
-        merge_shared((0..self.members.len()).filter_map(|position| self.problem(position).cloned())).into_iter()
+        merge_cluster_wide((0..self.members.len()).filter_map(|position| self.first_problem_of(position).cloned()))
+            .into_iter()
     }
 
     /// A table of the first `column_count` columns, then the problems.
@@ -102,8 +103,8 @@ impl StatusReport<'_> {
                 None => "?".to_owned(),
             }));
         }
-        let mut text = columns(&heading, &rows);
-        self.problems().for_each(|diagnostic| text += &format!("\n{}\n", diagnostic.paragraph(self.members)));
+        let mut text = format_table(&heading, &rows);
+        self.problems().for_each(|diagnostic| text += &format!("\n{}\n", diagnostic.to_paragraph(self.members)));
         if let Some(last_resorts) = last_resorts_section(&Vec::from_iter(self.problems()), self.members) {
             text += &format!("\n{last_resorts}\n");
         }
@@ -134,7 +135,7 @@ impl StatusReport<'_> {
             status.commit_index.to_string(),
             status.applied.to_string(),
             self.lag(status.applied).to_string(),
-            status.last.to_string(),
+            status.last_index.to_string(),
             status.revision.to_string(),
             status.sessions.to_string(),
             format!("{:016x}", status.state_hash),
@@ -143,7 +144,7 @@ impl StatusReport<'_> {
         ]
     }
 
-    fn lines(&self) -> Vec<String> {
+    fn simple_lines(&self) -> Vec<String> {
         let name = |heading: &str| heading.to_lowercase().replace(' ', "_");
         let line = |member| {
             let mut fields: Vec<String> = HEADING
@@ -174,7 +175,7 @@ impl StatusReport<'_> {
             value["address"] = member.endpoint.clone().into();
             value["member_role"] = self.placement(member).map(|placement| placement.role.name()).into();
             value["zone"] = self.placement(member).as_ref().and_then(Placement::zone).into();
-            let problem = self.problem(position);
+            let problem = self.first_problem_of(position);
             value["problem"] = problem.map(|diagnostic| diagnostic.description.as_str()).into();
             value["next_step"] = problem.map(|diagnostic| diagnostic.next_step.as_str()).into();
             value["commands"] = problem.map(|diagnostic| diagnostic.commands.as_slice()).unwrap_or_default().into();
@@ -184,7 +185,7 @@ impl StatusReport<'_> {
         Value::from_iter(self.members.iter().enumerate().map(member_to_json))
     }
 
-    fn report_to_json(&self, Report { status, host, program, .. }: &Report) -> Value {
+    fn report_to_json(&self, Report { status, host, service_versions: program, .. }: &Report) -> Value {
         json!({
             "node": status.node.0,
             "incarnation": status.incarnation.0,
@@ -197,12 +198,12 @@ impl StatusReport<'_> {
             "committed": status.commit_index.0,
             "applied": status.applied.0,
             "lag": self.lag(status.applied),
-            "log_end": status.last.0,
+            "log_end": status.last_index.0,
             "revision": status.revision.0,
             "state_hash": format!("{:016x}", status.state_hash),
             "sessions": status.sessions,
             "log_time_ns": status.log_time.0,
-            "entries_to_repair": status.unknown,
+            "entries_to_repair": status.unreadable_entries,
             "log_incomplete": status.log_incomplete,
             "sync_p99_ns": host.sync_p99.0,
             "uptime_ns": host.uptime.0,
@@ -216,14 +217,14 @@ impl StatusReport<'_> {
 /// For a member that is embedded in another program: the version of that program, and the version that the cluster
 /// uses.
 fn program_versions(member: &PolledMember) -> Option<(u32, u32)> {
-    member.response.as_ref().ok()?.program
+    member.response.as_ref().ok()?.service_versions
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use expect_test::expect;
-    use iosdb_admin::sample::{member, silent};
+    use iosdb_admin::sample::{member, unresponsive_member};
     use iosdb_core::{NodeId, View};
 
     fn exit_code(members: &[PolledMember]) -> Exit {
@@ -232,8 +233,9 @@ mod tests {
 
     #[test]
     fn embedded_members_show_their_versions_and_get_a_hint_for_their_program() {
-        let embedded = |id, own| PolledMember { start: None, ..member(id, |report| report.program = Some((own, 1))) };
-        let members = [embedded(0, 1), embedded(1, 2), PolledMember { start: None, ..silent(2) }];
+        let embedded =
+            |id, own| PolledMember { start: None, ..member(id, |report| report.service_versions = Some((own, 1))) };
+        let members = [embedded(0, 1), embedded(1, 2), PolledMember { start: None, ..unresponsive_member(2) }];
         expect![[r#"
             NODE  ADDRESS         ROLE      VIEW  LEADER  COMMITTED  APPLIED  LAG  PROGRAM
             n0    127.0.0.1:8080  leader    1.n0  n0      10         10       0    v1
@@ -274,13 +276,17 @@ mod tests {
         let members = [long_running_member(0), long_running_member(1), long_running_member(2)];
         let table = StatusReport { members: &members, diagnostics: &[] }.table(NARROW_COLUMN_COUNT);
         assert!(table.lines().count() == 4 && table.lines().all(|line| line.trim_end().len() <= 80), "{table}");
-        assert!(report.lines()[1].starts_with("node=n1 address=127.0.0.1:8081 role=follower"), "{:?}", report.lines());
+        assert!(
+            report.simple_lines()[1].starts_with("node=n1 address=127.0.0.1:8081 role=follower"),
+            "{:?}",
+            report.simple_lines()
+        );
     }
 
     #[test]
     fn an_unreachable_cluster_is_not_reported_as_unhealthy() {
-        assert_eq!(exit_code(&[silent(0), silent(1)]), Exit::Unreachable);
-        let members = [silent(0), member(1, |report| report.status.reachable = vec![NodeId(1)])];
+        assert_eq!(exit_code(&[unresponsive_member(0), unresponsive_member(1)]), Exit::Unreachable);
+        let members = [unresponsive_member(0), member(1, |report| report.status.reachable = vec![NodeId(1)])];
         assert_eq!(exit_code(&members), Exit::Unhealthy);
         let report = StatusReport { members: &members, diagnostics: &diagnose(&members) };
         let table = report.table(NARROW_COLUMN_COUNT);
@@ -291,7 +297,7 @@ mod tests {
 
     #[test]
     fn warnings_are_shown_but_do_not_change_the_exit_code() {
-        let members = [member(0, |report| report.host.durable = false)];
+        let members = [member(0, |report| report.host.is_durable = false)];
         assert_eq!(exit_code(&members), Exit::Ok);
         let table = StatusReport { members: &members, diagnostics: &diagnose(&members) }.table(NARROW_COLUMN_COUNT);
         assert!(table.contains("warning  n0 at 127.0.0.1:8080") && table.contains("[unsafe]"), "{table}");

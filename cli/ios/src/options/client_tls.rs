@@ -5,15 +5,15 @@
 
 use crate::{
     exit::{CommandError, Exit},
-    process::output::notice,
+    process::output::print_notice,
 };
 use clap::Args;
 use iosdb_client::{Tls, driver::Target};
 use iosdb_core::message::check_address;
-use iosdb_net::{clock::unix_seconds, names::Address, tls::Description};
+use iosdb_net::{clock::unix_seconds, names::Address, tls::PemEntry};
 use std::{ffi::OsString, path::PathBuf, sync::OnceLock};
 
-const SCHEME: &str = "https://";
+const HTTPS_SCHEME: &str = "https://";
 
 static TLS: OnceLock<Tls> = OnceLock::new();
 
@@ -40,26 +40,26 @@ impl TlsOptions {
 
     /// Strips `https://` from `endpoints`. Fails if an endpoint uses that scheme but no CA is configured.
     pub fn strip_schemes<'e>(&self, endpoints: impl Iterator<Item = &'e mut String>) -> Result<(), CommandError> {
-        for endpoint in endpoints.filter(|endpoint| endpoint.starts_with(SCHEME)) {
+        for endpoint in endpoints.filter(|endpoint| endpoint.starts_with(HTTPS_SCHEME)) {
             if self.cacert.is_none() {
                 let message =
                     format!("{endpoint} needs --cacert FILE, with the CA that issued the member's certificate");
                 return Err(CommandError::new(Exit::Usage, message));
             }
-            endpoint.drain(..SCHEME.len());
+            endpoint.drain(..HTTPS_SCHEME.len());
         }
         Ok(())
     }
 }
 
 /// Parses a member's client address: `host:port` or `https://host:port`.
-pub fn endpoint(text: &str) -> Result<String, String> {
-    let address = text.strip_prefix(SCHEME).filter(|rest| !rest.contains('/')).unwrap_or(text);
+pub fn parse_endpoint(text: &str) -> Result<String, String> {
+    let address = text.strip_prefix(HTTPS_SCHEME).filter(|rest| !rest.contains('/')).unwrap_or(text);
     check_address(address).map(|()| text.to_owned())
 }
 
 /// Loads the certificates that `options` name, for all later connections of this process.
-pub fn start(options: &TlsOptions) -> Result<(), CommandError> {
+pub fn load_certificates(options: &TlsOptions) -> Result<(), CommandError> {
     let reject = |message: &str| Err(CommandError::new(Exit::Usage, message));
     let tls = match (&options.cacert, &options.cert, &options.cert_key) {
         (None, None, None) => return Ok(()),
@@ -76,14 +76,14 @@ pub fn start(options: &TlsOptions) -> Result<(), CommandError> {
 
 /// Warns if the client's certificate expires soon, or if all CA certificates do.
 fn warn_of_expiry(options: &TlsOptions) {
-    let expiries = |path: &PathBuf| Description::read(path).into_iter().flatten().map(|description| description.expiry);
+    let expiries = |path: &PathBuf| PemEntry::read(path).into_iter().flatten().map(|description| description.expiry);
     let client =
         options.cert.as_ref().and_then(|path| Some((path, expiries(path).min_by_key(|expiry| expiry.not_after)?)));
     let ca =
         options.cacert.as_ref().and_then(|path| Some((path, expiries(path).max_by_key(|expiry| expiry.not_after)?)));
     for (path, expiry) in client.into_iter().chain(ca) {
         if let Some(warning) = expiry.warning(unix_seconds()) {
-            notice(format_args!("warning: {}: {expiry} {warning}; see `ios tls renew --help`", path.display()));
+            print_notice(format_args!("warning: {}: {expiry} {warning}; see `ios tls renew --help`", path.display()));
         }
     }
 }
@@ -94,6 +94,6 @@ pub fn tls() -> Option<Tls> {
 }
 
 /// A target for this client address, with the TLS settings of this process.
-pub fn at(address: impl Into<Address>) -> Target {
+pub fn target_at(address: impl Into<Address>) -> Target {
     Target { address: address.into(), tls: tls() }
 }

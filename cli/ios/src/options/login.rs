@@ -42,7 +42,7 @@ impl LoginOptions {
             (Some((user, password)), _) => (user, password.to_owned()),
             (None, Some(password)) => (text, password.clone()),
             (None, None) if io::stdin().is_terminal() => (text, read_line("Password: ")?),
-            (None, None) => return Err(usage("--user needs a password; set IOS_PASSWORD, or use a terminal")),
+            (None, None) => return Err(usage_error("--user needs a password; set IOS_PASSWORD, or use a terminal")),
         };
         if self.plaintext_password {
             iosdb_client::allow_plaintext_passwords();
@@ -69,17 +69,17 @@ impl LoginOptions {
 pub fn read_new_password(user: &str) -> Result<String, CommandError> {
     let password = validate_password(read_line(&format!("New password of {user}: "))?)?;
     if io::stdin().is_terminal() && read_line("The same again: ")? != password {
-        return Err(usage("the two passwords differ; nothing was changed"));
+        return Err(usage_error("the two passwords differ; nothing was changed"));
     }
     Ok(password)
 }
 
 fn validate_password(password: String) -> Result<String, CommandError> {
     let is_valid = (1..=PASSWORD_BYTES_MAX).contains(&password.len());
-    is_valid.then_some(password).ok_or_else(|| usage(&format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes")))
+    is_valid.then_some(password).ok_or_else(|| usage_error(&format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes")))
 }
 
-fn usage(message: &str) -> CommandError {
+fn usage_error(message: &str) -> CommandError {
     CommandError::new(Exit::Usage, message)
 }
 

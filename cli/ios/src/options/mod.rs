@@ -8,7 +8,7 @@ pub(crate) mod selection;
 pub use help::with_global_options_once;
 
 use clap::{Arg, Args, ValueEnum};
-use client_tls::{TlsOptions, endpoint};
+use client_tls::{TlsOptions, parse_endpoint};
 use iosdb_core::{
     Nanos, NodeId,
     message::{ReadMode, check_address},
@@ -34,7 +34,7 @@ pub struct Global {
     pub config: Option<PathBuf>,
     /// Connect to these members instead of those in the configuration file. One is enough: it knows the others
     #[arg(long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',', env = "IOS_ENDPOINTS")]
-    #[arg(value_parser = endpoint)]
+    #[arg(value_parser = parse_endpoint)]
     pub endpoints: Vec<String>,
     #[command(flatten, next_help_heading = GLOBAL_HEADING)]
     pub tls: TlsOptions,
@@ -43,12 +43,19 @@ pub struct Global {
     #[arg(alias = "write-out", short_alias = 'w')]
     pub output: Option<Format>,
     /// Wait at most this long for an outcome, such as 500ms, 30s or 5m
-    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration, env = "IOS_TIMEOUT")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "TIME",
+        default_value = "5s",
+        value_parser = parse_positive_duration,
+        env = "IOS_TIMEOUT"
+    )]
     #[arg(alias = "command-timeout")]
     pub timeout: Nanos,
     /// Choose the members that may answer a read: leader, participant (any member with `participant_read = true`), or
     /// stale (any member, at once, perhaps with old data)
-    #[arg(long, global = true, value_name = "MODE", value_parser = read_mode)]
+    #[arg(long, global = true, value_name = "MODE", value_parser = parse_read_mode)]
     pub read: Option<ReadMode>,
     /// After a write, print its revision on standard error. `ios undo` takes that number
     #[arg(long, global = true)]
@@ -69,7 +76,7 @@ impl Global {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let cluster_variables =
             [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
-        let inherited = variables();
+        let inherited = ios_variable_names();
         let is_inherited = cluster_variables.iter().any(|(name, _)| inherited.iter().any(|variable| variable == name));
         let is_needed =
             is_inherited || self.config.is_some() || !self.endpoints.is_empty() || system_config().is_some();
@@ -87,7 +94,7 @@ pub fn system_config() -> Option<PathBuf> {
 }
 
 /// Names of all non-empty environment variables that begin with [`ENV_PREFIX`].
-pub fn variables() -> Vec<String> {
+pub fn ios_variable_names() -> Vec<String> {
     let non_empty = std::env::vars_os().filter(|(_, value)| !value.is_empty());
     non_empty.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(ENV_PREFIX)).collect()
 }
@@ -114,7 +121,7 @@ pub enum Format {
 #[derive(Args, Clone, Debug)]
 pub struct MemberArguments {
     /// Id of the member. Required if the configuration lists several
-    #[arg(long, value_name = "N", value_parser = node, env = "IOS_ID")]
+    #[arg(long, value_name = "N", value_parser = parse_node_id, env = "IOS_ID")]
     pub id: Option<NodeId>,
     /// Data directory of the member [default: ./ios-data-N; with the package, /var/lib/ios]
     #[arg(long, value_name = "DIR", env = "IOS_DATA")]
@@ -131,29 +138,29 @@ pub struct Serve {
     pub init: bool,
     /// Join a running cluster, as a new member or in place of a lost disk. Give the client address of a current member.
     /// This formats the data directory if it is missing or empty
-    #[arg(long, value_name = "HOST:PORT", value_parser = endpoint, conflicts_with = "init")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_endpoint, conflicts_with = "init")]
     pub join: Option<String>,
     /// Let this member's new disk vote in place of the lost disk, as soon as the new disk is up to date
     #[arg(long, requires = "join")]
     pub replace: bool,
     /// If this is member ID, do first what `ios recover takeover` does, and accept any loss. For containers, which
     /// share their settings. It acts only if the previous start lacked it
-    #[arg(long, env = "IOS_FORCE_NEW_CLUSTER", value_name = "ID", value_parser = node)]
+    #[arg(long, env = "IOS_FORCE_NEW_CLUSTER", value_name = "ID", value_parser = parse_node_id)]
     pub force_new_cluster: Option<NodeId>,
     /// Listen for other members on this address. They still connect to the address in the configuration
-    #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_PEER", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_PEER", value_parser = parse_address)]
     pub listen_peer: Option<String>,
     /// Listen for clients on this address. The address in the configuration is still the advertised one
-    #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_CLIENT", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_CLIENT", value_parser = parse_address)]
     pub listen_client: Option<String>,
     /// Serve all kinds of clients on this address too, in addition to the client address
-    #[arg(long, value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = parse_address)]
     pub http: Option<String>,
     /// Serve all kinds of clients on this address too, and advertise it to etcd clients
-    #[arg(long, value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = parse_address)]
     pub etcd: Option<String>,
     /// Serve only health checks and metrics on this address
-    #[arg(long, value_name = "HOST:PORT", env = "IOS_METRICS", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", env = "IOS_METRICS", value_parser = parse_address)]
     pub metrics: Option<String>,
     /// Let `ios` on this machine act as root without a password, so that a lost root password can be replaced
     #[arg(long)]
@@ -162,28 +169,28 @@ pub struct Serve {
     #[arg(long)]
     pub until_eof: bool,
     /// For `ios dev`: connect to the second address in place of a peer at the first
-    #[arg(long, hide = true, value_name = "PEER=RELAY", value_parser = detour)]
+    #[arg(long, hide = true, value_name = "PEER=RELAY", value_parser = parse_detour)]
     pub detour: Vec<(SocketAddr, SocketAddr)>,
 }
 
-fn detour(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
+fn parse_detour(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
     let parsed = text.split_once('=').and_then(|(peer, relay)| peer.parse().ok().zip(relay.parse().ok()));
     parsed.ok_or_else(|| "write IP:PORT=IP:PORT".to_owned())
 }
 
-pub fn address(text: &str) -> Result<String, String> {
+pub fn parse_address(text: &str) -> Result<String, String> {
     check_address(text).map(|()| text.to_owned())
 }
 
 /// Parses a member's id, such as `3`, or its name as all commands print it, such as `n3`.
-pub fn node(text: &str) -> Result<NodeId, String> {
+pub fn parse_node_id(text: &str) -> Result<NodeId, String> {
     match text.strip_prefix('n').unwrap_or(text).parse() {
         Ok(id) if id < NodeId::LIMIT => Ok(NodeId(id)),
         _ => Err(format!("a member id is a number from 0 to {}, or a name such as n2", NodeId::LIMIT - 1)),
     }
 }
 
-fn read_mode(text: &str) -> Result<ReadMode, String> {
+fn parse_read_mode(text: &str) -> Result<ReadMode, String> {
     // The letters are those of `etcdctl get --consistency`: linearizable and serializable.
     match text {
         "leader" | "l" => Ok(ReadMode::Leader),
@@ -194,13 +201,13 @@ fn read_mode(text: &str) -> Result<ReadMode, String> {
 }
 
 /// Parses a duration, which may be zero. A bare number means seconds.
-pub fn duration_or_zero(text: &str) -> Result<Nanos, String> {
+pub fn parse_duration_or_zero(text: &str) -> Result<Nanos, String> {
     units::duration_or_seconds(text).map_err(|error| error.to_string())
 }
 
-/// Like [`duration_or_zero`], but zero is an error.
-pub fn duration(text: &str) -> Result<Nanos, String> {
-    match duration_or_zero(text)? {
+/// Like [`parse_duration_or_zero`], but zero is an error.
+pub fn parse_positive_duration(text: &str) -> Result<Nanos, String> {
+    match parse_duration_or_zero(text)? {
         Nanos::ZERO => Err("must be longer than zero".to_owned()),
         duration => Ok(duration),
     }
@@ -208,15 +215,15 @@ pub fn duration(text: &str) -> Result<Nanos, String> {
 
 /// Parses the time to live of a lease. An out-of-range value is rejected here, because the store would silently clamp
 /// it.
-pub fn ttl(text: &str) -> Result<Nanos, String> {
-    Some(duration(text)?)
+pub fn parse_ttl(text: &str) -> Result<Nanos, String> {
+    Some(parse_positive_duration(text)?)
         .filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl))
         .ok_or(format!("must be from {TTL_MIN} to 100 years"))
 }
 
 /// Parses an option that is a whole number of `unit`s, such as `--seconds`. The text may be a bare number, or a
 /// duration such as `2m`.
-pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Nanos, text: &str) -> Result<u32, String> {
+pub fn parse_whole_units<const MIN: u32, const MAX: u32>(unit: Nanos, text: &str) -> Result<u32, String> {
     let duration = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
     let duration = duration.map_err(|error| error.to_string())?;
     let count = u32::try_from(duration.0 / unit.0).ok().filter(|count| (MIN..=MAX).contains(count));
@@ -227,12 +234,12 @@ pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Nanos, text: &str) -> R
         .ok_or(format!("must be from {min} to {max}, in steps of {unit}"))
 }
 
-pub fn seconds<const MAX: u32>(text: &str) -> Result<u32, String> {
-    whole_units::<1, MAX>(Nanos::secs(1), text)
+pub fn parse_seconds<const MAX: u32>(text: &str) -> Result<u32, String> {
+    parse_whole_units::<1, MAX>(Nanos::secs(1), text)
 }
 
 /// Parses a size, such as `4096` or `4KiB`.
-pub fn size<const MIN: u32, const MAX: u32>(text: &str) -> Result<u32, String> {
+pub fn parse_size<const MIN: u32, const MAX: u32>(text: &str) -> Result<u32, String> {
     let bytes = units::size(text).map_err(|error| error.to_string())?;
     let bytes = u32::try_from(bytes).ok().filter(|bytes| (MIN..=MAX).contains(bytes));
     bytes.ok_or_else(|| format!("must be from {MIN} to {MAX} bytes"))

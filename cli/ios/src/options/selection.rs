@@ -1,12 +1,12 @@
 //! Selects members on the command line: by id, by zone, or by the name that etcd's flags give them.
 
-use super::node;
+use super::parse_node_id;
 use iosdb_core::{Addresses, NodeId, NodeSet};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The members that `selector` stands for. An id need not be in `members`. The error lists the valid selectors.
-pub fn select(selector: &str, members: &BTreeMap<NodeId, Addresses>) -> Result<NodeSet, String> {
-    if let Ok(id) = node(selector) {
+pub fn select_members(selector: &str, members: &BTreeMap<NodeId, Addresses>) -> Result<NodeSet, String> {
+    if let Ok(id) = parse_node_id(selector) {
         return Ok(NodeSet::only(id));
     }
     let is_selected = |addresses: &Addresses| {
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn an_id_may_have_the_n_prefix() {
         for selector in ["3", "n3"] {
-            assert_eq!(select(selector, &BTreeMap::new()), Ok(NodeSet::only(NodeId(3))));
+            assert_eq!(select_members(selector, &BTreeMap::new()), Ok(NodeSet::only(NodeId(3))));
         }
     }
 }

@@ -45,7 +45,7 @@ pub fn keep_free_memory_briefly() {
 
 /// Loops forever, and gives memory back to the system once the memory has been free for the purge delay. It does not
 /// matter which thread freed the memory.
-pub fn return_free_memory() {
+pub fn run_purge_loop() {
     // Without this call, `mi_collect` does nothing on a thread that has never allocated.
     // SAFETY: any thread may call `mi_thread_init`, any number of times.
     unsafe { mi_thread_init() };

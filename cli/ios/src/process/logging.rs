@@ -10,10 +10,11 @@ use tracing_subscriber::{Layer, Registry, filter::Targets, layer::SubscriberExt,
 
 /// Starts logging. `filter` is the value of `--log`: a level, or a filter such as `iosdb_server=debug`.
 pub fn start(filter: &str) -> Result<(), CommandError> {
-    let targets = parse(filter)?;
+    let targets = parse_filter(filter)?;
     let max_level = Layer::<Registry>::max_level_hint(&targets).unwrap_or(LevelFilter::TRACE);
     // The process must keep running even if its log cannot be written.
-    let builder = tracing_subscriber::fmt().with_max_level(max_level).with_writer(|| Log).log_internal_errors(false);
+    let builder =
+        tracing_subscriber::fmt().with_max_level(max_level).with_writer(|| LogWriter).log_internal_errors(false);
     if io::stderr().is_terminal() {
         builder.finish().with(targets).init()
     } else {
@@ -24,7 +25,7 @@ pub fn start(filter: &str) -> Result<(), CommandError> {
 
 /// Parses the value of `--log`. The audit log stays on unless the filter names the target `audit`. Otherwise a quieter
 /// level such as `error` would silently turn the audit log off.
-pub fn parse(filter: &str) -> Result<Targets, CommandError> {
+pub fn parse_filter(filter: &str) -> Result<Targets, CommandError> {
     let targets = filter.parse::<Targets>().map_err(|error| {
         CommandError::new(Exit::Usage, format!("--log {filter}: {error}; use a level such as debug"))
     })?;
@@ -33,9 +34,9 @@ pub fn parse(filter: &str) -> Result<Targets, CommandError> {
 }
 
 /// The writer of the log. It receives each event in a single call of `write`.
-struct Log;
+struct LogWriter;
 
-impl Write for Log {
+impl Write for LogWriter {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
         match nonblocking_output::stderr() {
             Some(stderr) => stderr.push(lines),
@@ -55,7 +56,7 @@ mod tests {
 
     #[test]
     fn only_a_filter_that_names_the_audit_log_turns_it_off() {
-        let is_on = |filter| parse(filter).unwrap().would_enable("audit", &tracing::Level::INFO);
+        let is_on = |filter| parse_filter(filter).unwrap().would_enable("audit", &tracing::Level::INFO);
         assert_eq!(["error", "iosdb_server=debug", "info,audit=off"].map(is_on), [true, true, false]);
     }
 }

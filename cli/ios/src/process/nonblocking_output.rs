@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 static STDOUT: OnceLock<Stream> = OnceLock::new();
 static STDERR: OnceLock<Stream> = OnceLock::new();
-static FILES: Mutex<Vec<&Stream>> = Mutex::new(Vec::new());
+static FILE_STREAMS: Mutex<Vec<&Stream>> = Mutex::new(Vec::new());
 
 /// The buffer of one output stream.
 #[derive(Debug, Default)]
@@ -33,13 +33,13 @@ pub struct Stream {
 #[derive(Debug, Default)]
 struct Buffer {
     pending: Vec<u8>,
-    dropped: u64,
+    dropped_lines: u64,
     is_writing: bool,
 }
 
 impl Buffer {
     fn is_idle(&self) -> bool {
-        self.pending.is_empty() && self.dropped == 0 && !self.is_writing
+        self.pending.is_empty() && self.dropped_lines == 0 && !self.is_writing
     }
 }
 
@@ -57,7 +57,7 @@ pub fn start() -> io::Result<()> {
 pub fn start_file(write: impl FnMut(&[u8]) + Send + 'static) -> io::Result<&'static Stream> {
     let stream: &Stream = Box::leak(Box::default());
     thread::Builder::new().name("log file".to_owned()).spawn(move || stream.run_writer(write))?;
-    FILES.lock().unwrap_or_else(PoisonError::into_inner).push(stream);
+    FILE_STREAMS.lock().unwrap_or_else(PoisonError::into_inner).push(stream);
     Ok(stream)
 }
 
@@ -73,7 +73,7 @@ pub fn stderr() -> Option<&'static Stream> {
 
 /// Waits until all lines are written, but no longer than [`FLUSH_TIMEOUT`] for each stream.
 pub fn finish() {
-    let files = FILES.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let files = FILE_STREAMS.lock().unwrap_or_else(PoisonError::into_inner).clone();
     [stderr(), stdout()].into_iter().flatten().chain(files).for_each(|stream| stream.finish(FLUSH_TIMEOUT));
 }
 
@@ -90,7 +90,7 @@ impl Stream {
         if state.pending.len() + lines.len() <= BUFFER_BYTES_MAX {
             state.pending.extend_from_slice(lines);
         } else {
-            state.dropped += 1;
+            state.dropped_lines += 1;
         }
         self.changed.notify_all();
     }
@@ -102,7 +102,7 @@ impl Stream {
             state = self.changed.wait_while(state, |state| state.is_idle()).unwrap_or_else(PoisonError::into_inner);
             state.is_writing = true;
             let pending = std::mem::take(&mut state.pending);
-            let dropped = std::mem::take(&mut state.dropped);
+            let dropped = std::mem::take(&mut state.dropped_lines);
             drop(state);
             write(&pending);
             if dropped > 0 {

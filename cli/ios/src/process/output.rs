@@ -61,17 +61,17 @@ fn escaped_on_terminal<'b>(bytes: &'b [u8], exempt: &[char]) -> Cow<'b, [u8]> {
 
 /// Formats a key or a value as a field of a line. On a terminal, line breaks are escaped too, so that the data cannot
 /// fake a line of output.
-pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
+pub fn format_field(bytes: &[u8]) -> Cow<'_, [u8]> {
     escaped_on_terminal(bytes, &[])
 }
 
 /// A key or a value as a cell of a table. It is escaped even if stdout is not a terminal.
-pub fn cell(bytes: &[u8]) -> String {
+pub fn format_cell(bytes: &[u8]) -> String {
     escaped(bytes, &[])
 }
 
 /// Prints bytes on stdout. On a broken pipe, the error has no message, so the command exits silently.
-pub fn data(bytes: &[u8]) -> Result<(), CommandError> {
+pub fn print_bytes(bytes: &[u8]) -> Result<(), CommandError> {
     write_stdout(&escaped_on_terminal(bytes, &['\n', '\t']))
 }
 
@@ -101,12 +101,12 @@ fn write_stdout(bytes: &[u8]) -> Result<(), CommandError> {
     })
 }
 
-pub fn line(text: impl Display) -> Result<(), CommandError> {
-    data(format!("{text}\n").as_bytes())
+pub fn print_line(text: impl Display) -> Result<(), CommandError> {
+    print_bytes(format!("{text}\n").as_bytes())
 }
 
 /// Prints a human-readable line on stderr. Ignores errors: there is no other place to report them.
-pub fn notice(text: impl Display) {
+pub fn print_notice(text: impl Display) {
     let line = format!("{text}\n");
     let line = escaped(line.as_bytes(), &['\n', '\t']).into_bytes();
     match nonblocking_output::stderr() {
@@ -116,15 +116,16 @@ pub fn notice(text: impl Display) {
 }
 
 /// A table with a heading: left-aligned columns, two spaces apart.
-pub fn columns(heading: &[&str], rows: &[Vec<String>]) -> String {
+pub fn format_table(heading: &[&str], rows: &[Vec<String>]) -> String {
     let names: Vec<String> = heading.iter().map(|cell| (*cell).to_owned()).collect();
-    aligned(&mut vec![0; heading.len()], &[&[names], rows].concat())
+    align_columns(&mut vec![0; heading.len()], &[&[names], rows].concat())
 }
 
 /// Rows of left-aligned columns, two spaces apart. Columns are at least `widths` wide; wider cells enlarge `widths`, so
 /// that a table can be printed in several parts.
-pub fn aligned(widths: &mut [usize], rows: &[Vec<String>]) -> String {
-    let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|text| cell(text.as_bytes())).collect()).collect();
+pub fn align_columns(widths: &mut [usize], rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<_>> =
+        rows.iter().map(|row| row.iter().map(|text| format_cell(text.as_bytes())).collect()).collect();
     for (column, cell) in rows.iter().flat_map(|row| (0..).zip(row)) {
         if let width @ ..=PADDED_CHARS_MAX = cell.chars().count() {
             widths[column] = widths[column].max(width);
@@ -155,14 +156,14 @@ mod tests {
 
     #[test]
     fn a_table_has_no_control_characters_even_in_a_pipe() {
-        assert_eq!(columns(&["KEY"], &[vec!["\x1b[2J\r".to_owned()]]), "KEY\n\\x1b[2J\\r\n");
-        assert_eq!(cell(b"a\nb"), r"a\nb");
+        assert_eq!(format_table(&["KEY"], &[vec!["\x1b[2J\r".to_owned()]]), "KEY\n\\x1b[2J\\r\n");
+        assert_eq!(format_cell(b"a\nb"), r"a\nb");
     }
 
     #[test]
     fn a_long_cell_does_not_widen_its_column() {
         let key = "k".repeat(70_000);
         let rows = [vec![key.clone(), "1".to_owned()], vec!["a".to_owned(), "2".to_owned()]];
-        assert_eq!(columns(&["KEY", "VALUE"], &rows), format!("KEY  VALUE\n{key}  1\na    2\n"));
+        assert_eq!(format_table(&["KEY", "VALUE"], &rows), format!("KEY  VALUE\n{key}  1\na    2\n"));
     }
 }

@@ -4,7 +4,7 @@
 //! and a script's background jobs (`&`) rely on that. To enforce this rule, every handler is installed through this
 //! module.
 
-use crate::{exit::CommandError, process::output::notice};
+use crate::{exit::CommandError, process::output::print_notice};
 use signal_hook::{
     consts::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH, SIGXFSZ},
     iterator::Signals,
@@ -21,12 +21,13 @@ use std::{
 };
 
 /// The signals that ask a program to stop.
-pub const STOP: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
+pub const STOP_SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
 /// The signals that ask a service to reload its settings or to reopen its log. Without a handler, they kill the
 /// process.
-pub const RELOAD: [i32; 3] = [SIGHUP, SIGUSR1, SIGUSR2];
+pub const RELOAD_SIGNALS: [i32; 3] = [SIGHUP, SIGUSR1, SIGUSR2];
 /// The signals that a wrapper such as `ios lock` forwards to its command.
-pub const FORWARDED: [i32; 9] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGWINCH];
+pub const FORWARDED_SIGNALS: [i32; 9] =
+    [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGWINCH];
 
 /// Whether the process has a controlling terminal. This is evaluated before the first handler is installed, because a
 /// terminal that has hung up cannot be opened.
@@ -50,7 +51,7 @@ pub fn stop_ignoring(signal: i32) -> Result<(), CommandError> {
 }
 
 /// Starts a thread that calls `handler` whenever one of these signals arrives. Ignored signals stay ignored.
-pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Result<(), CommandError> {
+pub fn spawn_handler(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Result<(), CommandError> {
     LazyLock::force(&HAS_TERMINAL);
     let to_error = |error| CommandError::system("handle signals", error);
     let mut signals = Signals::new(signals.iter().filter(|signal| !is_ignored(**signal))).map_err(to_error)?;
@@ -61,7 +62,7 @@ pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Res
 /// Whether a signal is meant to stop this program. SIGHUP counts only if the process started with a terminal. Without a
 /// terminal, SIGHUP means "reload", and a reload must not terminate a command that waits for a lock.
 pub fn is_stop(signal: i32) -> bool {
-    STOP.contains(&signal) || matches!(signal, SIGALRM | SIGABRT) || (signal == SIGHUP && *HAS_TERMINAL)
+    STOP_SIGNALS.contains(&signal) || matches!(signal, SIGALRM | SIGABRT) || (signal == SIGHUP && *HAS_TERMINAL)
 }
 
 pub fn name(signal: i32) -> &'static str {
@@ -80,32 +81,32 @@ pub fn exit_with_signal(signal: i32) -> ! {
 /// Makes the process exit on a stop signal, for commands that need no cleanup. Only PID 1 of a container needs a
 /// handler for this, because the kernel does not deliver a signal to PID 1 unless a handler is installed.
 pub fn exit_on_stop() -> Result<(), CommandError> {
-    if process::id() == 1 { handle(&STOP, |signal| exit_with_signal(signal)) } else { Ok(()) }
+    if process::id() == 1 { spawn_handler(&STOP_SIGNALS, |signal| exit_with_signal(signal)) } else { Ok(()) }
 }
 
 /// For commands that run as a service: a stop signal calls `stop`, and a reload signal has no effect.
 pub fn stop_service_with(stop: impl Fn(i32) + Send + 'static) -> Result<(), CommandError> {
-    handle(&[STOP, RELOAD].concat(), move |signal| match is_stop(signal) {
+    spawn_handler(&[STOP_SIGNALS, RELOAD_SIGNALS].concat(), move |signal| match is_stop(signal) {
         true => stop(signal),
-        false => notice(format_args!("{} ignored: there is nothing to reload", name(signal))),
+        false => print_notice(format_args!("{} ignored: there is nothing to reload", name(signal))),
     })
 }
 
 /// Makes a write beyond `ulimit -f` fail with an error. Without a handler, SIGXFSZ kills the process before it can
 /// clean up.
 fn survive_file_size_limit() -> Result<(), CommandError> {
-    handle(&[SIGXFSZ], drop)
+    spawn_handler(&[SIGXFSZ], drop)
 }
 
 /// From now on, the process removes its temporary paths before a signal terminates it.
 pub fn clean_up_on_stop() -> Result<(), CommandError> {
     survive_file_size_limit()?;
-    handle(&[STOP, RELOAD].concat(), |signal| clean_up_and_exit(signal))
+    spawn_handler(&[STOP_SIGNALS, RELOAD_SIGNALS].concat(), |signal| clean_up_and_exit(signal))
 }
 
 /// For a service with temporary paths: reload signals are ignored, and a stop signal calls `on_stop`. That callback
 /// must ensure that [`clean_up_and_exit`] is eventually called.
-pub fn survive_reloads(on_stop: impl Fn(i32) + Send + 'static) -> Result<(), CommandError> {
+pub fn clean_up_service_on_stop(on_stop: impl Fn(i32) + Send + 'static) -> Result<(), CommandError> {
     survive_file_size_limit()?;
     stop_service_with(on_stop)
 }
@@ -119,7 +120,7 @@ pub fn clean_up_and_exit(signal: i32) -> ! {
 pub fn stop_flag() -> Result<Arc<AtomicBool>, CommandError> {
     let flag = Arc::new(AtomicBool::new(false));
     let handler_flag = flag.clone();
-    handle(&[STOP, RELOAD].concat(), move |signal| {
+    spawn_handler(&[STOP_SIGNALS, RELOAD_SIGNALS].concat(), move |signal| {
         handler_flag.fetch_or(!matches!(signal, SIGUSR1 | SIGUSR2), Ordering::Release);
     })?;
     Ok(flag)

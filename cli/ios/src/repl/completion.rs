@@ -59,7 +59,7 @@ impl LineHelper {
             return options.filter(|option| option.starts_with(partial)).collect();
         }
         match is_key_next(command, words) {
-            true => keys(store, partial),
+            true => matching_keys(store, partial),
             false => matching(subcommands(command).collect()),
         }
     }
@@ -96,15 +96,15 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
 /// The keys that begin with `partial`. Each key is cut off after the first slash that follows `partial`, and is quoted
 /// as the user would type it. Keys that cannot be typed are omitted. The result is empty if the cluster does not
 /// respond.
-fn keys(store: &Store, partial: &str) -> BTreeSet<String> {
+fn matching_keys(store: &Store, partial: &str) -> BTreeSet<String> {
     let mut candidates = BTreeSet::new();
     let mut from = Vec::new();
     for _ in 0..REQUESTS_MAX {
-        let Some((keys, more)) = page(store, partial.as_bytes(), &from) else { break };
+        let Some((keys, more)) = read_key_page(store, partial.as_bytes(), &from) else { break };
         for key in &keys {
             let slash = key.iter().skip(partial.len()).position(|byte| *byte == b'/');
             let name = slash.map_or(&key[..], |slash| &key[..=partial.len() + slash]);
-            candidates.extend(as_typed(name, slash.is_none()));
+            candidates.extend(quote_for_typing(name, slash.is_none()));
             // `0` follows `/` in ASCII, so replacing the slash with `0` makes the next page start after the whole
             // directory.
             from = if slash.is_some() { [&name[..name.len() - 1], b"0"].concat() } else { [name, b"\0"].concat() };
@@ -119,20 +119,24 @@ fn keys(store: &Store, partial: &str) -> BTreeSet<String> {
     // The editor inserts the common prefix of all candidates, but keys that were not fetched might not share that
     // prefix. Adding `partial` itself as a candidate prevents the insertion.
     if !candidates.is_empty() {
-        candidates.extend(if partial.is_empty() { Some(String::new()) } else { as_typed(partial.as_bytes(), false) });
+        candidates.extend(if partial.is_empty() {
+            Some(String::new())
+        } else {
+            quote_for_typing(partial.as_bytes(), false)
+        });
     }
     candidates
 }
 
 /// One page of keys under `prefix`, starting at `from`. Also returns whether more keys follow.
-fn page(store: &Store, prefix: &[u8], from: &[u8]) -> Option<(Vec<Vec<u8>>, bool)> {
+fn read_key_page(store: &Store, prefix: &[u8], from: &[u8]) -> Option<(Vec<Vec<u8>>, bool)> {
     let range = store.select(Keys::with_prefix(prefix, from, &mut Vec::new())).limit(KEYS_MAX);
     let page = range.pages(Part::Keys).next()?.ok()?;
     Some((page.entries.into_iter().map(|(key, _)| key).collect(), page.next.is_some()))
 }
 
 /// A key as the user would type it, quoted if necessary. For a partial key, the closing quote is omitted.
-fn as_typed(key: &[u8], is_whole: bool) -> Option<String> {
+fn quote_for_typing(key: &[u8], is_whole: bool) -> Option<String> {
     let key = str::from_utf8(key).ok().filter(|key| !key.contains(is_unprintable))?;
     let is_plain =
         !key.starts_with(['"', '\'', '-', '{', '[']) && !key.contains(|c: char| c.is_whitespace() || c == ';');
@@ -142,9 +146,18 @@ fn as_typed(key: &[u8], is_whole: bool) -> Option<String> {
     Some(format!("\"{}{}", key.replace('\\', "\\\\").replace('"', "\\\""), if is_whole { "\"" } else { "" }))
 }
 
-/// Splits an unfinished line. Returns the finished words of its last command, the byte offset of the unfinished word,
-/// and that word's text.
-fn split(line: &str) -> (Vec<String>, usize, String) {
+/// The last command of a line that the user is still typing.
+#[derive(Debug, PartialEq)]
+struct PartialLine {
+    /// The finished words of the command.
+    earlier_words: Vec<String>,
+    /// The byte offset of the unfinished word.
+    word_start: usize,
+    /// The text of the unfinished word.
+    partial_word: String,
+}
+
+fn split_partial_line(line: &str) -> PartialLine {
     let mut earlier_words = Vec::<String>::new();
     let mut start = 0;
     let mut word = String::new();
@@ -170,7 +183,7 @@ fn split(line: &str) -> (Vec<String>, usize, String) {
             _ => word.push(character),
         }
     }
-    (earlier_words, start, word)
+    PartialLine { earlier_words, word_start: start, partial_word: word }
 }
 
 impl Helper for LineHelper {}
@@ -189,8 +202,8 @@ impl Completer for LineHelper {
     type Candidate = String;
 
     fn complete(&self, line: &str, position: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        let (earlier_words, start, partial) = split(&line[..position]);
-        Ok((start, self.candidates(&earlier_words, &partial).into_iter().collect()))
+        let PartialLine { earlier_words, word_start, partial_word } = split_partial_line(&line[..position]);
+        Ok((word_start, self.candidates(&earlier_words, &partial_word).into_iter().collect()))
     }
 }
 
@@ -202,18 +215,22 @@ mod tests {
     #[test]
     fn a_completed_key_is_read_back_as_that_key() {
         for key in ["a/b", "two words", "\"quoted\" \\", "'", "--prefix", "a;", "a;get", "end", "", "\u{e9}\u{a0}"] {
-            let line = format!("get {}", as_typed(key.as_bytes(), true).unwrap());
+            let line = format!("get {}", quote_for_typing(key.as_bytes(), true).unwrap());
             assert_eq!(words(&line).unwrap()[1], key.as_bytes(), "{line}");
-            assert_eq!(split(&format!("put a 1; {line}")), (vec!["get".to_owned()], 13, key.to_owned()), "{line}");
+            assert_eq!(
+                split_partial_line(&format!("put a 1; {line}")),
+                PartialLine { earlier_words: vec!["get".to_owned()], word_start: 13, partial_word: key.to_owned() },
+                "{line}"
+            );
         }
-        assert_eq!((as_typed(b"\x1b[2J", true), as_typed(b"\xff", true)), (None, None));
+        assert_eq!((quote_for_typing(b"\x1b[2J", true), quote_for_typing(b"\xff", true)), (None, None));
     }
 
     #[test]
     fn keys_are_offered_only_where_a_command_takes_one() {
         let root = Arguments::command();
         let takes_key = |line: &str| {
-            let (words, ..) = split(line);
+            let words = split_partial_line(line).earlier_words;
             is_key_next(root.find_subcommand(&words[0]).unwrap(), words[1..].iter())
         };
         for line in ["get ", "del --prefix ", "ls --rev 3 ", "watch --key ", "if version(a) = 0 then incr "] {

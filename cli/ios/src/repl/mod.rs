@@ -11,7 +11,7 @@ use crate::{
     connection::{self, explain_timeout, with_store},
     exit::{CommandError, Exit},
     options::Global,
-    process::output::{self, data, line},
+    process::output::{self, print_bytes, print_line},
 };
 use bytes::Bytes;
 use clap::CommandFactory;
@@ -40,7 +40,7 @@ const COMPLETION_TIMEOUT: Nanos = Nanos::secs(2);
 /// exit code does not depend on the results of the lines.
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     with_store(global, |store| {
-        let mut interpreter = Interpreter { global, store, interrupts: Interrupts::handle()? };
+        let mut interpreter = Interpreter { global, store, interrupts: Interrupts::install()? };
         if io::stdin().is_terminal() { run_on_terminal(&mut interpreter) } else { run_piped(&mut interpreter) }
     })
 }
@@ -62,7 +62,7 @@ enum LineOutcome {
 
 impl Interpreter<'_> {
     /// Runs the commands of a line and prints their results.
-    fn respond(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
+    fn run_line(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
         // A leading `ios` is ignored, so that people can paste the commands that Ios suggests.
         let input_line = input_line.strip_prefix("ios ").unwrap_or(input_line);
         let (first_word, rest) = input_line.trim().split_once(' ').unwrap_or((input_line.trim(), ""));
@@ -70,20 +70,22 @@ impl Interpreter<'_> {
         let non_request = match (first_word.to_lowercase().as_str(), rest.trim()) {
             ("", _) => return Ok(LineOutcome::Done),
             ("exit" | "quit", "") => return Ok(LineOutcome::End),
-            ("help" | "?", "" | "help" | "exit" | "quit") => Some(ParsedLine::Help(help())),
-            ("help" | "?", "if") => programs::read("txn --help", false),
-            ("help" | "?", command) => programs::read(&format!("{command} --help"), false),
-            _ => programs::read(input_line.trim(), parsed.is_ok()),
+            ("help" | "?", "" | "help" | "exit" | "quit") => Some(ParsedLine::Help(help_text())),
+            ("help" | "?", "if") => programs::parse_as_program("txn --help", false),
+            ("help" | "?", command) => programs::parse_as_program(&format!("{command} --help"), false),
+            _ => programs::parse_as_program(input_line.trim(), parsed.is_ok()),
         };
         match non_request {
-            Some(ParsedLine::Help(text)) => return line(text).map(|()| LineOutcome::Done),
-            Some(ParsedLine::Invalid(message)) => return line(message).map(|()| LineOutcome::Failed(Exit::Usage)),
+            Some(ParsedLine::Help(text)) => return print_line(text).map(|()| LineOutcome::Done),
+            Some(ParsedLine::Invalid(message)) => {
+                return print_line(message).map(|()| LineOutcome::Failed(Exit::Usage));
+            }
             Some(ParsedLine::Program(program)) => return self.run_program(&program),
             None => {}
         }
         let (access, request) = match parsed {
             Ok(parsed) => parsed,
-            Err(invalid) => return line(invalid).map(|()| LineOutcome::Failed(Exit::Usage)),
+            Err(invalid) => return print_line(invalid).map(|()| LineOutcome::Failed(Exit::Usage)),
         };
         let mut text = Vec::new();
         let mut outcome = LineOutcome::Done;
@@ -96,7 +98,7 @@ impl Interpreter<'_> {
                 break;
             }
         }
-        data(&text).map(|()| outcome)
+        print_bytes(&text).map(|()| outcome)
     }
 
     fn run_program(&self, program: &Program) -> Result<LineOutcome, CommandError> {
@@ -125,7 +127,7 @@ impl Interpreter<'_> {
             let revision = *revision.get_or_insert(response.revision);
             if let Some(page) = text::page(&request, revision, &response.reply) {
                 text.extend_from_slice(&page.text);
-                data(&std::mem::take(text))?;
+                print_bytes(&std::mem::take(text))?;
                 request = page.next;
                 continue;
             }
@@ -136,7 +138,7 @@ impl Interpreter<'_> {
                 Err(formatted) => {
                     match read_only_line
                         .filter(|_| response.outcomes().is_ok())
-                        .and_then(|input_line| programs::read(input_line, false))
+                        .and_then(|input_line| programs::parse_as_program(input_line, false))
                     {
                         Some(ParsedLine::Program(program)) => return self.run_program(&program),
                         _ => (formatted, LineOutcome::Failed(Exit::Error)),
@@ -158,8 +160,8 @@ fn greeting() -> String {
     )
 }
 
-fn help() -> String {
-    let mut text: String = COMMANDS.iter().map(describe).collect();
+fn help_text() -> String {
+    let mut text: String = COMMANDS.iter().map(describe_command).collect();
     text += "    a; b; c: several commands as one atomic request\n    \
              if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
              \"two words\": quoted text is one argument, and so is JSON\n    \
@@ -173,7 +175,7 @@ fn help() -> String {
             exit: to leave the interactive client\n"
 }
 
-fn describe(command: &CommandInfo) -> String {
+fn describe_command(command: &CommandInfo) -> String {
     let space = if command.arguments.is_empty() { "" } else { " " };
     format!("    {}{space}{}: {}\n", command.name, command.arguments, command.description)
 }
@@ -193,9 +195,9 @@ fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
         }
         let outcome = match String::from_utf8(input_line) {
             _ if length == 0 => LineOutcome::End,
-            Ok(input_line) => interpreter.respond(&input_line)?,
+            Ok(input_line) => interpreter.run_line(&input_line)?,
             Err(_) => {
-                line("Invalid command: the line is not UTF-8; `ios put KEY --file FILE` writes any bytes")?;
+                print_line("Invalid command: the line is not UTF-8; `ios put KEY --file FILE` writes any bytes")?;
                 LineOutcome::Failed(Exit::Usage)
             }
         };
@@ -213,8 +215,8 @@ fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
     }
     match failures {
         0 => {}
-        1 => output::notice(format_args!("ios: line {first_failed_line} failed")),
-        _ => output::notice(format_args!("ios: {failures} lines failed, starting with line {first_failed_line}")),
+        1 => output::print_notice(format_args!("ios: line {first_failed_line} failed")),
+        _ => output::print_notice(format_args!("ios: {failures} lines failed, starting with line {first_failed_line}")),
     }
     Ok(worst_exit)
 }
@@ -224,21 +226,21 @@ fn run_on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandErr
     let config = Config::builder().completion_type(CompletionType::List).auto_add_history(true).build();
     let mut editor: Editor<LineHelper, FileHistory> = Editor::with_config(config).map_err(to_error)?;
     let completion_options = Global { timeout: COMPLETION_TIMEOUT, ..interpreter.global.clone() };
-    editor.set_helper(Some(LineHelper::new(connection::open(&completion_options)?)));
+    editor.set_helper(Some(LineHelper::new(connection::open_store(&completion_options)?)));
     let history = history_file();
     if let Some(history) = &history {
         // Fails on the first use, when there is no history yet.
         let _ = editor.load_history(history);
     }
-    line(greeting())?;
+    print_line(greeting())?;
     loop {
         match editor.readline(PROMPT) {
             Ok(input_line) => {
-                if matches!(interpreter.respond(&input_line)?, LineOutcome::End) {
+                if matches!(interpreter.run_line(&input_line)?, LineOutcome::End) {
                     break;
                 }
             }
-            Err(ReadlineError::Interrupted) => output::notice("(to exit, type `exit` or press Ctrl-D)"),
+            Err(ReadlineError::Interrupted) => output::print_notice("(to exit, type `exit` or press Ctrl-D)"),
             Err(ReadlineError::Eof) => break,
             Err(error) => return Err(to_error(error)),
         }
@@ -246,7 +248,7 @@ fn run_on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandErr
     if let Some(history) = &history
         && let Err(error) = editor.save_history(history)
     {
-        output::notice(format_args!("ios: cannot save the history to {}: {error}", history.display()));
+        output::print_notice(format_args!("ios: cannot save the history to {}: {error}", history.display()));
     }
     Ok(Exit::Ok)
 }

@@ -45,7 +45,7 @@ pub struct Program {
 
 /// Parses a line as a command of `ios`. `is_request` tells whether the line is also a valid request of the store.
 /// Returns `None` to leave the line to the store's parser, which yields either a request or an error.
-pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
+pub fn parse_as_program(line: &str, is_request: bool) -> Option<ParsedLine> {
     let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     let first = first.to_lowercase();
     // If a line has an option that is unknown to the store's parser, the command-line parser gets the line. Otherwise
@@ -80,7 +80,7 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
         // Errors in the store's own commands are left to the store's parser. The next arm handles `etcdctl` and
         // `redis-cli` commands, for which the command-line parser has better hints.
         Err(_) if !has_option && COMMANDS.iter().any(|command| command.name == first) => None,
-        Err(error) => Some(ParsedLine::Invalid(one_line(&error))),
+        Err(error) => Some(ParsedLine::Invalid(format_on_one_line(&error))),
     }
 }
 
@@ -97,7 +97,7 @@ fn program(words: Vec<OsString>, command: Option<Command>) -> ParsedLine {
 
 /// Formats a command-line error and its tips as one line, without the usage text. When the client reads from a pipe,
 /// each input line must get exactly one line as its response.
-fn one_line(error: &clap::Error) -> String {
+fn format_on_one_line(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return InvalidCommand("a subcommand is missing; add --help to list the subcommands".to_owned()).to_string();
     }
@@ -118,7 +118,7 @@ pub struct Interrupts {
 impl Interrupts {
     /// Handles Ctrl-C from now on. Call this function only once, because removing a handler does not restore the
     /// default action.
-    pub fn handle() -> Result<Self, CommandError> {
+    pub fn install() -> Result<Self, CommandError> {
         let exits_client = Arc::new(AtomicBool::new(true));
         if !signals::is_ignored(SIGINT) {
             signal_hook::flag::register_conditional_default(SIGINT, exits_client.clone())
@@ -134,7 +134,8 @@ impl Program {
     pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, CommandError> {
         let to_error = |error| CommandError::system("run the command", error);
         let ios = children::program::own_path()?;
-        let mut process = children::program::tied_to_parent(ios.as_os_str(), Signal::TERM, Purpose::Continuation)?;
+        let mut process =
+            children::program::command_tied_to_parent(ios.as_os_str(), Signal::TERM, Purpose::Continuation)?;
         process.args(self.inherited_options(global)).args(&self.words);
         // Do not pass on the login if the line selects another cluster or user.
         if !self.has_any_option(&["--config", "--endpoints", "--user"]) {
@@ -148,7 +149,7 @@ impl Program {
         interrupts.exits_client.store(false, Ordering::Release);
         let status = process.status();
         interrupts.exits_client.store(true, Ordering::Release);
-        status.map(|status| outcome(&self.command, status)).map_err(to_error)
+        status.map(|status| exit_of_program(&self.command, status)).map_err(to_error)
     }
 
     /// Whether the line has one of these options.
@@ -176,7 +177,7 @@ impl Program {
 
 /// Maps the exit status of a command to the result of its line. When the lines come from a pipe, their results decide
 /// the client's own exit code.
-fn outcome(command: &Command, status: ExitStatus) -> Exit {
+fn exit_of_program(command: &Command, status: ExitStatus) -> Exit {
     use {Command::Kv, KvCommand::Lease};
     let is_long_running =
         matches!(command, Command::Locking(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
@@ -200,7 +201,7 @@ mod tests {
     use signal_hook::consts::SIGKILL;
 
     fn program(line: &str) -> Option<Box<Program>> {
-        match read(line, text::parse_line(line).is_ok())? {
+        match parse_as_program(line, text::parse_line(line).is_ok())? {
             ParsedLine::Program(program) => Some(program),
             ParsedLine::Help(text) | ParsedLine::Invalid(text) => panic!("{line}: {text}"),
         }
@@ -208,7 +209,7 @@ mod tests {
 
     #[test]
     fn ctrl_c_is_success_only_for_long_running_commands() {
-        let outcome = |line, status| outcome(&program(line).unwrap().command, ExitStatus::from_raw(status));
+        let outcome = |line, status| exit_of_program(&program(line).unwrap().command, ExitStatus::from_raw(status));
         assert_eq!((outcome("watch", SIGINT), outcome("watch", SIGKILL)), (Exit::Ok, Exit::Error));
         assert_eq!((outcome("backup file", SIGINT), outcome("decr k", 5 << 8)), (Exit::Error, Exit::Unknown));
     }

@@ -4,7 +4,7 @@ use crate::{
     connection::with_store,
     exit::{CommandError, Exit},
     options::{Format, Global, client_tls::tls, login::read_new_password},
-    process::output::{line, notice},
+    process::output::{print_line, print_notice},
 };
 use clap::{Args, Subcommand};
 use iosdb_client::Store;
@@ -42,7 +42,7 @@ pub enum UserCommand {
         /// The name, which is also the common name in the user's certificate
         name: String,
         /// Also add a role with the user's name, which may read and write the keys with this prefix
-        #[arg(long, value_name = "PREFIX", value_parser = granted_prefix)]
+        #[arg(long, value_name = "PREFIX", value_parser = parse_granted_prefix)]
         prefix: Option<String>,
         /// Grant this role. The user root gets the role root anyway
         #[arg(long, value_name = "ROLE")]
@@ -88,7 +88,7 @@ pub enum RoleCommand {
         #[command(flatten)]
         role: Name,
         /// read, write or readwrite
-        #[arg(value_name = "RIGHT", value_parser = allow)]
+        #[arg(value_name = "RIGHT", value_parser = parse_allow)]
         allow: Allow,
         #[command(flatten)]
         keys: KeysArguments,
@@ -201,18 +201,19 @@ pub struct KeysArguments {
     all: bool,
 }
 
-const EMPTY_PREFIX: &str = "an empty prefix matches every key; to grant that: ios role grant ROLE RIGHT --all";
+const EMPTY_PREFIX_ERROR: &str = "an empty prefix matches every key; to grant that: ios role grant ROLE RIGHT --all";
 
 /// Parses `--prefix`. Rejects the empty prefix, because an unset shell variable would otherwise grant access to all
 /// keys.
-fn granted_prefix(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() { Err(EMPTY_PREFIX) } else { Ok(text.to_owned()) }
+fn parse_granted_prefix(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() { Err(EMPTY_PREFIX_ERROR) } else { Ok(text.to_owned()) }
 }
 
-const ALLOWS: [(&str, Allow); 3] = [("read", Allow::Read), ("write", Allow::Write), ("readwrite", Allow::ReadWrite)];
+const ALLOW_NAMES: [(&str, Allow); 3] =
+    [("read", Allow::Read), ("write", Allow::Write), ("readwrite", Allow::ReadWrite)];
 
-fn allow(text: &str) -> Result<Allow, &'static str> {
-    ALLOWS.iter().find(|(name, _)| *name == text).map(|(_, allow)| *allow).ok_or("choose read, write or readwrite")
+fn parse_allow(text: &str) -> Result<Allow, &'static str> {
+    ALLOW_NAMES.iter().find(|(name, _)| *name == text).map(|(_, allow)| *allow).ok_or("choose read, write or readwrite")
 }
 
 /// The `key` and `end` of a permission that covers `prefix`.
@@ -251,22 +252,22 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
     let (lines, value) = with_store(global, |store| {
         let mut session = Session { store };
         match command {
-            UsersCommand::User(command) => session.user(global, command),
-            UsersCommand::Role(command) => session.role(command),
-            UsersCommand::Auth(command) => session.auth(command),
-            UsersCommand::Quota(command) => session.quota(command),
+            UsersCommand::User(command) => session.run_user_command(global, command),
+            UsersCommand::Role(command) => session.run_role_command(command),
+            UsersCommand::Auth(command) => session.run_auth_command(command),
+            UsersCommand::Quota(command) => session.run_quota_command(command),
         }
     })?;
     if global.output == Some(Format::Json) {
-        line(value)?
+        print_line(value)?
     } else {
-        lines.iter().try_for_each(line)?
+        lines.iter().try_for_each(print_line)?
     }
     Ok(Exit::Ok)
 }
 
 /// Whether authentication is enabled. If the cluster denies access to this information, it must be.
-pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
+pub fn is_auth_enabled(global: &Global) -> Result<bool, CommandError> {
     with_store(global, |store| Session { store }.is_enabled())
         .or_else(|error| if error.is_denial() { Ok(true) } else { Err(error) })
 }
@@ -276,12 +277,12 @@ impl Session<'_> {
         Ok(matches!(self.send_request(AuthRequest::Status)?, AuthReply::Status(status) if status.is_enabled))
     }
 
-    fn user(&mut self, global: &Global, command: &UserCommand) -> Result<CommandOutput, CommandError> {
+    fn run_user_command(&mut self, global: &Global, command: &UserCommand) -> Result<CommandOutput, CommandError> {
         match command {
             UserCommand::Add { name, prefix, role, no_password } => {
                 let own_role = prefix.as_ref().map(|prefix| self.plan_own_role(name, prefix)).transpose()?;
-                let hash = if *no_password { None } else { Some(new_hash(global, name)?) };
-                let output = self.change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
+                let hash = if *no_password { None } else { Some(hash_new_password(global, name)?) };
+                let output = self.send_change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
                 self.grant_initial_roles(name, own_role, role).map(|()| output).map_err(|mut error| {
                     error.message += &format!("\nThe user was added, but lacks rights: see `ios user show {name}`");
                     error
@@ -289,44 +290,46 @@ impl Session<'_> {
             }
             UserCommand::Delete(Name { name }) => self.delete_user(name),
             UserCommand::Passwd(Name { name }) => {
-                self.change(AuthRequest::SetPassword { name, password: Some(&new_hash(global, name)?) })
+                self.send_change(AuthRequest::SetPassword { name, password: Some(&hash_new_password(global, name)?) })
             }
-            UserCommand::Grant(UserAndRole { name, role }) => self.change(AuthRequest::GrantRole { user: name, role }),
+            UserCommand::Grant(UserAndRole { name, role }) => {
+                self.send_change(AuthRequest::GrantRole { user: name, role })
+            }
             UserCommand::Revoke(UserAndRole { name, role }) => {
-                self.change(AuthRequest::RevokeRole { user: name, role })
+                self.send_change(AuthRequest::RevokeRole { user: name, role })
             }
             UserCommand::Show(Name { name }) => {
                 let mut lines = Vec::new();
                 let mut roles = serde_json::Map::new();
-                for role in self.names(AuthRequest::ShowUser { name })? {
+                for role in self.query_names(AuthRequest::ShowUser { name })? {
                     let (permissions, value) = self.describe_permissions(&role)?;
                     lines.push(role.clone());
                     lines.extend(permissions.iter().map(|permission| format!("  {permission}")));
                     roles.insert(role, value);
                 }
-                let (limit_lines, limits) = self.limits(Subject::User, name)?;
+                let (limit_lines, limits) = self.describe_limits(Subject::User, name)?;
                 Ok(([lines, limit_lines].concat(), json!({ "roles": roles, "limits": limits })))
             }
             UserCommand::Limit(arguments) => self.set_limits(Subject::User, arguments),
-            UserCommand::List => self.names(AuthRequest::Users).map(|names| (names.clone(), json!(names))),
+            UserCommand::List => self.query_names(AuthRequest::Users).map(|names| (names.clone(), json!(names))),
         }
     }
 
     /// Deletes a user. The user's leases stay, because other users may have taken them over.
     fn delete_user(&mut self, name: &str) -> Result<CommandOutput, CommandError> {
-        let output = self.change(AuthRequest::DeleteUser { name })?;
+        let output = self.send_change(AuthRequest::DeleteUser { name })?;
         if tls().is_some() {
-            notice(format_args!(
+            print_notice(format_args!(
                 "a certificate of {name} would serve a new user of that name; see `ios tls revoke --help`"
             ));
         }
         match self.count_leases(name) {
             Ok(0) => {}
-            Ok(count) => notice(format_args!(
+            Ok(count) => print_notice(format_args!(
                 "the leases of {name} ({count}) keep their keys and locks until they end; \
                  see `ios lock ls` and `ios lease revoke --help`"
             )),
-            Err(error) => notice(format_args!("{name} may have left leases, which cannot be listed: {error}")),
+            Err(error) => print_notice(format_args!("{name} may have left leases, which cannot be listed: {error}")),
         }
         Ok(output)
     }
@@ -339,7 +342,7 @@ impl Session<'_> {
         while let Some(request) = next {
             let response = self.store.send(request)?;
             let Some(OperationReply::LeasePage(page)) = response.outcomes()?.pop() else {
-                return Err(unexpected());
+                return Err(unexpected_reply_error());
             };
             count += page.rows.items().filter(|row| row.granted.author.user() == Some(user)).count();
             next = page.next.map(page_at);
@@ -353,16 +356,16 @@ impl Session<'_> {
     fn plan_own_role(&mut self, name: &String, prefix: &str) -> Result<OwnRole, CommandError> {
         let (key, end) = bounds_of_prefix(prefix.as_bytes());
         let wanted = Permission { key, end, allow: Allow::ReadWrite };
-        let users = self.names(AuthRequest::Users)?;
-        if users.contains(name) || !self.names(AuthRequest::Roles)?.contains(name) {
+        let users = self.query_names(AuthRequest::Users)?;
+        if users.contains(name) || !self.query_names(AuthRequest::Roles)?.contains(name) {
             return Ok(OwnRole::Add(wanted));
         }
-        let old = self.permissions(name)?;
+        let old = self.query_permissions(name)?;
         if old == [wanted.clone()] {
             return Ok(OwnRole::Keep);
         }
         for user in &users {
-            if self.names(AuthRequest::ShowUser { name: user })?.contains(name) {
+            if self.query_names(AuthRequest::ShowUser { name: user })?.contains(name) {
                 let message = format!(
                     "not done: --prefix would change the role {name}, which {user} has. Share it with --role {name} \
                      instead, or run `ios role delete {name}` first"
@@ -381,42 +384,43 @@ impl Session<'_> {
         roles: &[String],
     ) -> Result<(), CommandError> {
         if let Some(OwnRole::Replace(_, old)) = &own_role {
-            self.change(AuthRequest::DeleteRole { name: user })?;
-            notice(format_args!("the role {user} had no user, and is replaced"));
-            old.iter().for_each(|permission| notice(format_args!("  it had: {}", describe(permission).0)));
+            self.send_change(AuthRequest::DeleteRole { name: user })?;
+            print_notice(format_args!("the role {user} had no user, and is replaced"));
+            old.iter()
+                .for_each(|permission| print_notice(format_args!("  it had: {}", describe_permission(permission).0)));
         }
         if let Some(OwnRole::Add(wanted) | OwnRole::Replace(wanted, _)) = &own_role {
             let Permission { key, end, allow } = wanted;
-            self.change(AuthRequest::AddRole { name: user })?;
-            self.change(AuthRequest::GrantPermission { role: user, key, end, allow: *allow })?;
+            self.send_change(AuthRequest::AddRole { name: user })?;
+            self.send_change(AuthRequest::GrantPermission { role: user, key, end, allow: *allow })?;
         }
         let mut roles = roles.iter().map(String::as_str).chain((own_role.is_some() || user == ROOT).then_some(user));
-        roles.try_for_each(|role| self.change(AuthRequest::GrantRole { user, role }).map(drop))
+        roles.try_for_each(|role| self.send_change(AuthRequest::GrantRole { user, role }).map(drop))
     }
 
-    fn role(&mut self, command: &RoleCommand) -> Result<CommandOutput, CommandError> {
+    fn run_role_command(&mut self, command: &RoleCommand) -> Result<CommandOutput, CommandError> {
         match command {
-            RoleCommand::Add(Name { name }) => self.change(AuthRequest::AddRole { name }),
-            RoleCommand::Delete(Name { name }) => self.change(AuthRequest::DeleteRole { name }),
+            RoleCommand::Add(Name { name }) => self.send_change(AuthRequest::AddRole { name }),
+            RoleCommand::Delete(Name { name }) => self.send_change(AuthRequest::DeleteRole { name }),
             RoleCommand::Grant { keys, .. } if keys.prefix && keys.key.as_deref() == Some("") => {
-                Err(CommandError::new(Exit::Usage, EMPTY_PREFIX))
+                Err(CommandError::new(Exit::Usage, EMPTY_PREFIX_ERROR))
             }
             RoleCommand::Grant { role, allow, keys } => {
                 let (key, end) = &keys.bounds();
-                self.change(AuthRequest::GrantPermission { role: &role.name, key, end, allow: *allow })
+                self.send_change(AuthRequest::GrantPermission { role: &role.name, key, end, allow: *allow })
             }
             RoleCommand::Revoke { role, keys } => {
                 let (key, end) = &keys.bounds();
-                self.change(AuthRequest::RevokePermission { role: &role.name, key, end })
+                self.send_change(AuthRequest::RevokePermission { role: &role.name, key, end })
             }
             RoleCommand::Show(Name { name }) => {
                 let (lines, permissions) = self.describe_permissions(name)?;
-                let (limit_lines, limits) = self.limits(Subject::Role, name)?;
+                let (limit_lines, limits) = self.describe_limits(Subject::Role, name)?;
                 Ok(([lines, limit_lines].concat(), json!({ "rights": permissions, "limits": limits })))
             }
             RoleCommand::Limit(arguments) => self.set_limits(Subject::Role, arguments),
             RoleCommand::List => {
-                let mut names = self.names(AuthRequest::Roles)?;
+                let mut names = self.query_names(AuthRequest::Roles)?;
                 names.extend(BUILT_IN_ROLES.map(|(name, _)| name.to_owned()));
                 names.sort();
                 names.dedup();
@@ -425,15 +429,15 @@ impl Session<'_> {
         }
     }
 
-    fn auth(&mut self, command: &AuthCommand) -> Result<CommandOutput, CommandError> {
+    fn run_auth_command(&mut self, command: &AuthCommand) -> Result<CommandOutput, CommandError> {
         let is_enabled = match command {
-            AuthCommand::Enable => self.change(AuthRequest::Enable).map(|_| true)?,
-            AuthCommand::Disable => self.change(AuthRequest::Disable).map(|_| false)?,
+            AuthCommand::Enable => self.send_change(AuthRequest::Enable).map(|_| true)?,
+            AuthCommand::Disable => self.send_change(AuthRequest::Disable).map(|_| false)?,
             AuthCommand::Status => self.is_enabled()?,
-            AuthCommand::TokenTtl { ttl: Some(ttl) } => return self.change(AuthRequest::SetTokenTtl(*ttl)),
+            AuthCommand::TokenTtl { ttl: Some(ttl) } => return self.send_change(AuthRequest::SetTokenTtl(*ttl)),
             AuthCommand::TokenTtl { ttl: None } => {
                 let AuthReply::TokenTtl(ttl) = self.send_request(AuthRequest::TokenTtl)? else {
-                    return Err(unexpected());
+                    return Err(unexpected_reply_error());
                 };
                 return Ok((vec![ttl.to_string()], json!({ "ttl_ms": ttl.0 / Nanos::millis(1).0 })));
             }
@@ -444,13 +448,13 @@ impl Session<'_> {
         ))
     }
 
-    fn quota(&mut self, command: &QuotaCommand) -> Result<CommandOutput, CommandError> {
+    fn run_quota_command(&mut self, command: &QuotaCommand) -> Result<CommandOutput, CommandError> {
         let (prefix, limit) = match command {
             QuotaCommand::Set { prefix, size } => (prefix, Some(*size)),
             QuotaCommand::Delete { prefix } => (prefix, None),
             QuotaCommand::List => {
                 let AuthReply::Quotas(quotas) = self.send_request(AuthRequest::Quotas)? else {
-                    return Err(unexpected());
+                    return Err(unexpected_reply_error());
                 };
                 let print = |Quota { prefix, limit, used }: &Quota| {
                     let prefix = prefix.escape_ascii().to_string();
@@ -463,19 +467,19 @@ impl Session<'_> {
                 return Ok((lines, values.into()));
             }
         };
-        self.change(AuthRequest::SetQuota { prefix: prefix.as_bytes(), limit })
+        self.send_change(AuthRequest::SetQuota { prefix: prefix.as_bytes(), limit })
     }
 
     fn set_limits(&mut self, subject: Subject, arguments: &LimitArguments) -> Result<CommandOutput, CommandError> {
         let LimitArguments { ref name, requests, watches, leases } = *arguments;
         let limits = UserLimits { requests_per_second: requests, watches, leases };
-        self.change(AuthRequest::SetLimits { subject, name, limits })
+        self.send_change(AuthRequest::SetLimits { subject, name, limits })
     }
 
     /// The limits of a user or role, in the syntax of `ios user limit`. Returns no line if no limit is set.
-    fn limits(&mut self, subject: Subject, name: &str) -> Result<CommandOutput, CommandError> {
+    fn describe_limits(&mut self, subject: Subject, name: &str) -> Result<CommandOutput, CommandError> {
         let AuthReply::Limits(limits) = self.send_request(AuthRequest::ShowLimits { subject, name })? else {
-            return Err(unexpected());
+            return Err(unexpected_reply_error());
         };
         let all = [("requests", limits.requests_per_second), ("watches", limits.watches), ("leases", limits.leases)];
         let options: String = all.iter().filter_map(|(name, limit)| Some(format!(" --{name} {}", (*limit)?))).collect();
@@ -483,24 +487,28 @@ impl Session<'_> {
         Ok((line.into_iter().collect(), all.into_iter().map(|(name, limit)| (name, json!(limit))).collect()))
     }
 
-    fn permissions(&mut self, name: &str) -> Result<Vec<Permission>, CommandError> {
+    fn query_permissions(&mut self, name: &str) -> Result<Vec<Permission>, CommandError> {
         let AuthReply::Permissions(permissions) = self.send_request(AuthRequest::ShowRole { name })? else {
-            return Err(unexpected());
+            return Err(unexpected_reply_error());
         };
         Ok(permissions)
     }
 
     fn describe_permissions(&mut self, name: &str) -> Result<CommandOutput, CommandError> {
-        let (lines, values): (Vec<_>, Vec<_>) = self.permissions(name)?.iter().map(describe).unzip();
+        let (lines, values): (Vec<_>, Vec<_>) = self.query_permissions(name)?.iter().map(describe_permission).unzip();
         Ok((lines, values.into()))
     }
 
-    fn names(&mut self, request: AuthRequest<'_>) -> Result<Vec<String>, CommandError> {
-        if let AuthReply::Names(names) = self.send_request(request)? { Ok(names) } else { Err(unexpected()) }
+    fn query_names(&mut self, request: AuthRequest<'_>) -> Result<Vec<String>, CommandError> {
+        if let AuthReply::Names(names) = self.send_request(request)? {
+            Ok(names)
+        } else {
+            Err(unexpected_reply_error())
+        }
     }
 
     /// Sends a request that writes.
-    fn change(&mut self, request: AuthRequest<'_>) -> Result<CommandOutput, CommandError> {
+    fn send_change(&mut self, request: AuthRequest<'_>) -> Result<CommandOutput, CommandError> {
         self.send_request(request)?;
         Ok((vec!["OK".to_owned()], json!({})))
     }
@@ -508,22 +516,25 @@ impl Session<'_> {
     fn send_request(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, CommandError> {
         let response = self.store.send(request.to_bytes())?;
         let not_done = |error: AuthError| CommandError::new(Exit::NotDone, format!("not done: {error}"));
-        AuthReply::from_reply(&response.reply).ok_or_else(unexpected)?.map_err(not_done)
+        AuthReply::from_reply(&response.reply).ok_or_else(unexpected_reply_error)?.map_err(not_done)
     }
 }
 
-fn new_hash(global: &Global, user: &str) -> Result<String, CommandError> {
-    iosdb_store_server::hash_password(&read_new_password(user)?, crate::connection::file(global)?.bcrypt_cost)
-        .map_err(|error| CommandError::system("hash a password", error))
+fn hash_new_password(global: &Global, user: &str) -> Result<String, CommandError> {
+    iosdb_store_server::hash_password(
+        &read_new_password(user)?,
+        crate::connection::read_cluster_file(global)?.bcrypt_cost,
+    )
+    .map_err(|error| CommandError::system("hash a password", error))
 }
 
-fn unexpected() -> CommandError {
+fn unexpected_reply_error() -> CommandError {
     CommandError::new(Exit::Error, "the answer does not match the request")
 }
 
 /// A permission in the syntax of `ios role grant`, and as JSON.
-fn describe(Permission { key, end, allow }: &Permission) -> (String, Value) {
-    let access = ALLOWS.iter().find(|(_, other)| other == allow).expect("`ALLOWS` lists every right").0;
+fn describe_permission(Permission { key, end, allow }: &Permission) -> (String, Value) {
+    let access = ALLOW_NAMES.iter().find(|(_, other)| other == allow).expect("`ALLOWS` lists every right").0;
     let first = key.escape_ascii().to_string();
     let last = end.escape_ascii().to_string();
     let keys = match (&key[..], &end[..]) {

@@ -16,8 +16,8 @@ const YEARS_MAX: u32 = 1000;
 
 /// Returns a self-signed certificate and its key. The certificate for clients is stored and reused while it is valid,
 /// so that they can pin it. The one for peers is generated anew, because nobody verifies it.
-pub fn provide(data: &Path, wanted: AutoTls) -> Result<GeneratedPair, String> {
-    let AutoTls::Clients { hosts, years } = wanted else { return for_peers() };
+pub fn load_or_generate(data: &Path, wanted: AutoTls) -> Result<GeneratedPair, String> {
+    let AutoTls::Clients { hosts, years } = wanted else { return generate_for_peers() };
     let dir = data.join(DIRECTORY.join("/"));
     let read = |name| io::read_to_string(GuardedPath::below(data, &dir.join(name))?.open(OFlags::RDONLY)?);
     if let [Ok(certificate), Ok(key)] = FILES.map(read)
@@ -29,13 +29,13 @@ pub fn provide(data: &Path, wanted: AutoTls) -> Result<GeneratedPair, String> {
     let new = generate(hosts, years)?;
     let files = [(FILES[0], &new.certificate[..]), (FILES[1], &new.key[..])];
     MemberDirectory::create(data)
-        .and_then(|directory| directory.write_beside(&DIRECTORY, &files))
+        .and_then(|directory| directory.write_beside_member(&DIRECTORY, &files))
         .map_err(|error| error.to_string())?;
     tracing::info!(certificate = %dir.join(FILES[0]).display(), "made a self-signed certificate for clients");
     Ok(new)
 }
 
-pub fn for_peers() -> Result<GeneratedPair, String> {
+pub fn generate_for_peers() -> Result<GeneratedPair, String> {
     generate(Vec::new(), YEARS_MAX)
 }
 

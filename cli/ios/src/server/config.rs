@@ -3,7 +3,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{data, line, notice},
+    process::output::{print_bytes, print_line, print_notice},
 };
 use clap::{Args, Subcommand, ValueEnum};
 use iosdb_config::{CLIENT_PORT, ClusterFile, ConfigError, Origin, PEER_PORT, ResolvedSetting, prototype};
@@ -96,19 +96,32 @@ pub fn run(global: &Global, config: &Config) -> Result<Exit, CommandError> {
         Config::Example(example) => {
             let text = example.text()?;
             ClusterFile::parse("the example", &text).map_err(CommandError::from)?;
-            data(text.as_bytes()).map(|()| Exit::Ok)
+            print_bytes(text.as_bytes()).map(|()| Exit::Ok)
         }
     }
 }
 
-/// Loads the configuration that the command line selects; returns its name, the parsed file, and all settings with
-/// their origins.
-fn load(global: &Global, path: Option<&PathBuf>) -> Result<(String, ClusterFile, Vec<ResolvedSetting>), ConfigError> {
+struct LoadedConfig {
+    /// The path of the file, or "built-in".
+    name: String,
+    file: ClusterFile,
+    /// All settings, with their origins.
+    settings: Vec<ResolvedSetting>,
+}
+
+/// Loads the configuration that the command line selects.
+fn load(global: &Global, path: Option<&PathBuf>) -> Result<LoadedConfig, ConfigError> {
     match path.or(global.config.as_ref()) {
-        Some(path) => {
-            ClusterFile::load_with_origins(path).map(|(file, settings)| (path.display().to_string(), file, settings))
-        }
-        None => ClusterFile::built_in_with_origins().map(|(file, settings)| ("built-in".to_owned(), file, settings)),
+        Some(path) => ClusterFile::load_with_origins(path).map(|(file, settings)| LoadedConfig {
+            name: path.display().to_string(),
+            file,
+            settings,
+        }),
+        None => ClusterFile::built_in_with_origins().map(|(file, settings)| LoadedConfig {
+            name: "built-in".to_owned(),
+            file,
+            settings,
+        }),
     }
 }
 
@@ -120,23 +133,23 @@ fn convert(file: &Path, to: Option<&Path>) -> Result<Exit, CommandError> {
     }
     let prototype::Converted { toml, dropped } = prototype::convert(&name, &text)?;
     for sentence in dropped {
-        notice(format_args!("{name}: {sentence}"));
+        print_notice(format_args!("{name}: {sentence}"));
     }
     let converted =
         format!("# Converted from {name}. Missing settings have their defaults: see `ios config show`.\n\n{toml}");
-    let Some(to) = to else { return data(converted.as_bytes()).map(|()| Exit::Ok) };
+    let Some(to) = to else { return print_bytes(converted.as_bytes()).map(|()| Exit::Ok) };
     let result = File::create_new(to).and_then(|mut file| file.write_all(converted.as_bytes()));
     result.map_err(|error| CommandError::system(&format!("write {}", to.display()), error))?;
-    notice(format_args!("wrote {}", to.display()));
+    print_notice(format_args!("wrote {}", to.display()));
     Ok(Exit::Ok)
 }
 
 fn show(global: &Global, path: Option<&PathBuf>, with_origins: bool) -> Result<Exit, CommandError> {
-    let (name, _, settings) = load(global, path)?;
+    let LoadedConfig { name, settings, .. } = load(global, path)?;
     if global.output == Some(Format::Json) {
-        return line(Value::from_iter(settings.iter().map(|setting| to_json(&name, setting)))).map(|()| Exit::Ok);
+        return print_line(Value::from_iter(settings.iter().map(|setting| to_json(&name, setting)))).map(|()| Exit::Ok);
     }
-    data(to_text(&name, &settings, with_origins).as_bytes()).map(|()| Exit::Ok)
+    print_bytes(to_text(&name, &settings, with_origins).as_bytes()).map(|()| Exit::Ok)
 }
 
 /// Formats settings as an `ios.toml`. Comments mark advanced settings, and with `with_origins` each value's origin.
@@ -188,7 +201,7 @@ fn advanced_keys(settings: &[ResolvedSetting]) -> Vec<&'static str> {
 }
 
 fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> {
-    let (name, file, settings) = load(global, path)?;
+    let LoadedConfig { name, file, settings } = load(global, path)?;
     let spec = file.configuration.spec();
     let members =
         if file.members.len() == 1 { "1 member".to_owned() } else { format!("{} members", file.members.len()) };
@@ -196,16 +209,19 @@ fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> 
     let advanced = advanced_keys(&settings);
     if global.output == Some(Format::Json) {
         let report = json!({ "file": name, "members": file.members.len(), "warnings": warnings, "advanced": advanced });
-        return line(report).map(|()| Exit::Ok);
+        return print_line(report).map(|()| Exit::Ok);
     }
     if !advanced.is_empty() {
-        notice(format_args!("{name}: advanced settings, which a minor version may change: {}", advanced.join(", ")));
+        print_notice(format_args!(
+            "{name}: advanced settings, which a minor version may change: {}",
+            advanced.join(", ")
+        ));
     }
     let verdict = if warnings.is_empty() { "nothing is wrong" } else { "valid, with warnings" };
     for warning in warnings {
-        notice(format_args!("{name}: {warning}"));
+        print_notice(format_args!("{name}: {warning}"));
     }
-    line(format_args!("{name}: {members}, quorum {}, window {}: {verdict}", spec.quorum, spec.window))?;
+    print_line(format_args!("{name}: {members}, quorum {}, window {}: {verdict}", spec.quorum, spec.window))?;
     Ok(Exit::Ok)
 }
 

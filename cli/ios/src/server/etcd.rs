@@ -2,7 +2,7 @@
 
 use super::{
     auto_tls,
-    etcd_data::{self, Source},
+    etcd_data::{self, BootstrapSource},
     etcd_log, fault_variable, serve,
 };
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     process::{nonblocking_output, output, signals, systemd},
 };
 use iosdb_admin::{new_disk::hint, serve_command::describe_etcd};
-use iosdb_config::{ClusterFile, shell_commands::find_listener};
+use iosdb_config::{ClusterFile, shell_commands::find_listener_command};
 use iosdb_core::{
     Addresses, ClusterId, Fault, Nanos, NodeId,
     journal::Identity,
@@ -20,7 +20,7 @@ use iosdb_core::{
 use iosdb_gateway::faults::Plan;
 use iosdb_net::ListenError;
 use iosdb_server::{
-    Directory, End, Found, ServerConfig, ServerError,
+    Directory, DirectoryState, ExitReason, ServerConfig, ServerError,
     lifecycle::{self, JoinTarget, ServerBinary},
 };
 use iosdb_store::Store;
@@ -37,7 +37,7 @@ const REPLACEMENT_HINT: &str = "\nIf the other members work, replace this one: r
     newest data once with --force-new-cluster";
 
 /// The flags, if this process was started as `etcd` or `ios etcd`.
-pub fn arguments() -> Option<Vec<OsString>> {
+pub fn etcd_flags_if_invoked() -> Option<Vec<OsString>> {
     let mut arguments = env::args_os();
     (Path::new(&arguments.next()?).ends_with("etcd") || arguments.next()? == "etcd").then(|| arguments.collect())
 }
@@ -51,11 +51,11 @@ pub fn run(arguments: Vec<OsString>) -> Result<Exit, CommandError> {
         variables.map(|(name, value)| Ok((text(name)?, text(value)?))).collect();
     let mut variables = variables?;
     let flags = Flags::read(&arguments.into_iter().map(text).collect::<Result<Vec<_>, _>>()?, &variables)?;
-    if flags.is_on("help") || flags.is_on("h") {
-        output::data(etcd::help().as_bytes())?;
-    } else if flags.is_on("version") {
-        output::line(format_args!("etcd Version: {}", ClusterFile::built_in()?.etcd_version))?;
-        output::line(format_args!("Ios Version: {}", env!("CARGO_PKG_VERSION")))?;
+    if flags.is_enabled("help") || flags.is_enabled("h") {
+        output::print_bytes(etcd::help().as_bytes())?;
+    } else if flags.is_enabled("version") {
+        output::print_line(format_args!("etcd Version: {}", ClusterFile::built_in()?.etcd_version))?;
+        output::print_line(format_args!("Ios Version: {}", env!("CARGO_PKG_VERSION")))?;
     } else {
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
         let log = flags.log()?;
@@ -86,7 +86,7 @@ impl Member {
     fn new(flags: &Flags, contents: &Contents) -> Result<Self, CommandError> {
         let (id, cluster) = match contents {
             Contents::Empty => flags.initial_cluster()?,
-            Contents::Backup => Source::find(flags)?.members(flags)?,
+            Contents::Backup => BootstrapSource::find(flags)?.members(flags)?,
             Contents::Disk(identity, metadata) => stored_cluster(flags, identity.as_deref(), metadata)?,
         };
         let file = flags.cluster_file(id, &cluster)?;
@@ -99,10 +99,14 @@ impl Member {
                 Contents::Disk(_, stored) => stored.peer_tls.is_some() && cluster.0[&id].is_https(),
                 Contents::Empty | Contents::Backup => cluster.0.values().any(Peer::is_https),
             };
-        Ok(Self { id, file, ports: flags.ports(needs_peer_tls, &|wanted| auto_tls::provide(&flags.data(), wanted))? })
+        Ok(Self {
+            id,
+            file,
+            ports: flags.ports(needs_peer_tls, &|wanted| auto_tls::load_or_generate(&flags.data(), wanted))?,
+        })
     }
 
-    fn config(self, flags: &Flags, faults: Option<Plan>) -> Result<ServerConfig, CommandError> {
+    fn into_server_config(self, flags: &Flags, faults: Option<Plan>) -> Result<ServerConfig, CommandError> {
         let Self { id, file, ports: Ports { clients, http_rules, token_ttl, peers: listen_peers, peer_tls, .. } } =
             self;
         let reserved = serve::reservations(&file)?;
@@ -110,7 +114,7 @@ impl Member {
             Protocols { http_rules, token_ttl, faults, has_public_metrics: true, ..Protocols::of(&file, &reserved) };
         let mut config = protocols.added_to(file.server_config(&reserved, id, flags.data()));
         // The member may have moved since its first start, and its certificate is checked against this address.
-        if flags.given("initial-advertise-peer-urls").is_some() {
+        if flags.explicit_value("initial-advertise-peer-urls").is_some() {
             config.peers.insert(id, flags.own_peer()?.address());
         }
         // A port is plaintext only if its URL asks for that.
@@ -151,7 +155,7 @@ impl ServerBinary for EtcdBinary<'_> {
     type Error = CommandError;
 
     fn config(&mut self, contents: &Contents) -> Result<ServerConfig, CommandError> {
-        Member::new(self.0, contents)?.config(self.0, None)
+        Member::new(self.0, contents)?.into_server_config(self.0, None)
     }
 
     fn find_join_target(&mut self) -> Result<JoinTarget, CommandError> {
@@ -188,7 +192,7 @@ impl ServerBinary for EtcdBinary<'_> {
     }
 
     fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Store>, CommandError> {
-        Source::find(self.0)?.read(&config.configuration)
+        BootstrapSource::find(self.0)?.read(&config.configuration)
     }
 
     fn add_ancestor(store: &mut Store, cluster: ClusterId) {
@@ -215,13 +219,13 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
     let mut intent = flags.intent()?;
     match Directory::inspect(data) {
         // As in etcd, the result of `etcdutl snapshot restore` names the members, whatever the flags say.
-        Ok(Found::Etcd) => intent.when_empty = WhenEmpty::Bootstrap,
-        Ok(Found::Nothing) => etcd_data::check_no_wal(flags)?,
+        Ok(DirectoryState::Etcd) => intent.when_empty = WhenEmpty::Bootstrap,
+        Ok(DirectoryState::Nothing) => etcd_data::check_no_wal(flags)?,
         _ => {}
     }
     let is_single = flags.initial_cluster().is_ok_and(|(_, cluster)| cluster.0.len() == 1);
     let (contents, faults) =
-        fault_variable::guard(data, is_single && intent.when_empty == WhenEmpty::Bootstrap, || {
+        fault_variable::prepare_with_faults(data, is_single && intent.when_empty == WhenEmpty::Bootstrap, || {
             lifecycle::prepare(&mut EtcdBinary(flags), data, intent)
         })?;
     let mut member = Member::new(flags, &contents)?;
@@ -240,21 +244,22 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
     if file.history_time == Nanos::ZERO {
         tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
     }
-    let server = serve::start(member.config(flags, faults)?, &reserved, &stopper, |error| start_error(error, data))?;
+    let server =
+        serve::start(member.into_server_config(flags, faults)?, &reserved, &stopper, |error| start_error(error, data))?;
     if server.await_first_service() {
         // Test libraries wait for this exact log line of etcd.
         tracing::info!("ready to serve client requests");
         systemd::notify_ready("this member has joined a quorum");
     }
     match server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))? {
-        End::Stopped => {}
-        End::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),
-        End::Fenced(fault) => {
+        ExitReason::Stopped => {}
+        ExitReason::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),
+        ExitReason::Fenced(fault) => {
             let mut error = CommandError::from_fault(&fault);
             error.message.extend(hint::needs_new_disk(&fault).then_some(REPLACEMENT_HINT));
             return Err(error);
         }
-        End::Poll(error) => return Err(CommandError::system("wait for events", error)),
+        ExitReason::Poll(error) => return Err(CommandError::system("wait for events", error)),
     }
     Ok(())
 }
@@ -263,7 +268,7 @@ fn start_error(error: ServerError, data: &Path) -> CommandError {
     let hint = match &error {
         ServerError::Open { error, .. } if hint::is_beyond_repair(error) => Some(REPLACEMENT_HINT.to_owned()),
         ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
-            Some(format!(": {}", find_listener(address.port())))
+            Some(format!(": {}", find_listener_command(address.port())))
         }
         _ => serve::ownership_hint(&error, data),
     };

@@ -10,7 +10,7 @@ use iosdb_backup::{
 };
 use iosdb_config::shell_commands::quoted;
 use iosdb_core::{Configuration, ConfigurationHistory, NodeId, service::Machine};
-use iosdb_server::{Directory, DirectoryError, Found, GuardedPath, MemberDirectory};
+use iosdb_server::{Directory, DirectoryError, DirectoryState, GuardedPath, MemberDirectory};
 use iosdb_store::Store;
 use iosdb_store_server::etcd::{Flags, InitialCluster};
 use rustix::fs::OFlags;
@@ -20,53 +20,57 @@ use std::{
     sync::Arc,
 };
 
-const MEMBER: &str = "member";
+const ETCD_MEMBER_DIRECTORY: &str = "member";
 
 /// Leaves `backup` in the directory for `ios etcd`, and sets the files of etcd aside.
-pub fn stage(data: &Path, mut backup: Backup, configuration: Configuration) -> Result<(), CommandError> {
-    if Directory::inspect(data).map_err(unusable)? == Found::Disk {
-        return Err(usage(format!(
-            "nothing was restored: {} holds the data of Ios. To restore, move `{MEMBER}` away",
+pub fn stage_backup(data: &Path, mut backup: Backup, configuration: Configuration) -> Result<(), CommandError> {
+    if Directory::inspect(data).map_err(directory_error)? == DirectoryState::Disk {
+        return Err(usage_error(format!(
+            "nothing was restored: {} holds the data of Ios. To restore, move `{ETCD_MEMBER_DIRECTORY}` away",
             data.display()
         )));
     }
-    let database = data.join(MEMBER).join(DATABASE);
+    let database = data.join(ETCD_MEMBER_DIRECTORY).join(DATABASE);
     let file = GuardedPath::below(data, &database).and_then(|database| database.open(OFlags::RDONLY));
     let _lock = file
         .ok()
         .filter(|_| database.is_file())
         .map(|file| etcd::lock(&Location::Local(database), file))
         .transpose()?;
-    let member = MemberDirectory::create(data).map_err(unusable)?;
+    let member = MemberDirectory::create(data).map_err(directory_error)?;
     let origin = (backup.head.cluster, backup.head.member);
     let history = ConfigurationHistory::new(configuration);
     file::write(&Target::ServiceFile(Directory::backup_path(data)), origin, None, &mut backup.state, &history)?;
-    member.set_etcd_aside().map_err(unusable)
+    member.set_etcd_aside().map_err(directory_error)
 }
 
 /// A restored state in the data directory, from which a new cluster is bootstrapped.
-pub struct Source {
+pub struct BootstrapSource {
     file: PathBuf,
-    is_of_etcd: bool,
+    is_etcd_format: bool,
 }
 
-impl Source {
+impl BootstrapSource {
     pub fn find(flags: &Flags) -> Result<Self, CommandError> {
         let data = flags.data();
-        let is_of_etcd = Directory::inspect(&data).map_err(unusable)? == Found::Etcd;
+        let is_of_etcd = Directory::inspect(&data).map_err(directory_error)? == DirectoryState::Etcd;
         Ok(Self {
-            file: if is_of_etcd { data.join(MEMBER).join(DATABASE) } else { Directory::backup_path(&data) },
-            is_of_etcd,
+            file: if is_of_etcd {
+                data.join(ETCD_MEMBER_DIRECTORY).join(DATABASE)
+            } else {
+                Directory::backup_path(&data)
+            },
+            is_etcd_format: is_of_etcd,
         })
     }
 
     /// This member's id and the members of the new cluster. Fails for a directory on which etcd has run, because the
     /// other members of that cluster may have later writes.
     pub fn members(&self, flags: &Flags) -> Result<(NodeId, InitialCluster), CommandError> {
-        if !self.is_of_etcd {
+        if !self.is_etcd_format {
             return Ok(flags.initial_cluster()?);
         }
-        let member = flags.data().join(MEMBER);
+        let member = flags.data().join(ETCD_MEMBER_DIRECTORY);
         let data = flags.data();
         let data = quoted(&data.display().to_string());
         let wal = separate_wal(flags)?.unwrap_or_else(|| member.join("wal"));
@@ -77,15 +81,16 @@ impl Source {
             let is_separate = fs::canonicalize(&wal).ok() != fs::canonicalize(&own).ok();
             let copy = is_separate.then(|| format!("mkdir {1} && cp {0}/*.wal {1} && ", text(&wal), text(&own)));
             let copy = copy.unwrap_or_default();
-            return Err(usage(format!(
-                "{data} holds the data of etcd. To convert it: {copy}ios restore {data}/{MEMBER}/{DATABASE} \
-                 --data {data} --for-etcd\nWith several members, give each the same file of `etcdctl snapshot save` \
-                 instead"
+            return Err(usage_error(format!(
+                "{data} holds the data of etcd. To convert it: {copy}ios restore \
+                 {data}/{ETCD_MEMBER_DIRECTORY}/{DATABASE} --data {data} --for-etcd\nWith several members, give each \
+                 the same file of `etcdctl snapshot save` instead"
             )));
         };
         // As in etcd, the members are those of the restore. A single one often has etcdutl's default name and URL.
         let listed = peers.iter().map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(",");
-        let mismatch_error = |reason| usage(format!("{data} was restored with --initial-cluster {listed}: {reason}"));
+        let mismatch_error =
+            |reason| usage_error(format!("{data} was restored with --initial-cluster {listed}: {reason}"));
         let mut cluster = listed.parse::<InitialCluster>().map_err(mismatch_error)?;
         let own = flags.own_peer()?;
         if cluster.0.len() == 1 {
@@ -113,7 +118,7 @@ impl Source {
 
 /// The directory of `--wal-dir`, if it holds a WAL of etcd.
 fn separate_wal(flags: &Flags) -> Result<Option<PathBuf>, CommandError> {
-    let Some(dir) = flags.given("wal-dir") else { return Ok(None) };
+    let Some(dir) = flags.explicit_value("wal-dir") else { return Ok(None) };
     let entries: Vec<_> = match fs::read_dir(dir).and_then(Iterator::collect) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         entries => entries.map_err(|error| flags.error("wal-dir", format!("cannot read {dir}: {error}")))?,
@@ -135,10 +140,10 @@ pub fn check_no_wal(flags: &Flags) -> Result<(), CommandError> {
     Err(flags.error("wal-dir", message).into())
 }
 
-fn usage(message: String) -> CommandError {
+fn usage_error(message: String) -> CommandError {
     CommandError::new(Exit::Usage, message)
 }
 
-fn unusable(error: DirectoryError) -> CommandError {
+fn directory_error(error: DirectoryError) -> CommandError {
     CommandError::server(error.into())
 }

@@ -44,12 +44,12 @@ pub fn start(settings: &LogSettings) -> Result<(), CommandError> {
         streams.push(started.map_err(|error| CommandError::system(&format!("log to {}", path.display()), error))?);
     }
     let streams = Streams(streams.leak());
-    let targets = logging::parse(settings.level)?;
+    let targets = logging::parse_filter(settings.level)?;
     let max_level = Layer::<Registry>::max_level_hint(&targets).unwrap_or(LevelFilter::TRACE);
     let builder = tracing_subscriber::fmt().with_max_level(max_level).with_writer(move || streams);
     let builder = builder.with_ansi(false).log_internal_errors(false);
     if settings.is_json {
-        builder.event_format(Json).finish().with(targets).init();
+        builder.event_format(JsonFormat).finish().with(targets).init();
     } else {
         builder.finish().with(targets).init();
     }
@@ -70,9 +70,9 @@ impl Write for Streams {
     }
 }
 
-struct Json;
+struct JsonFormat;
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for Json {
+impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for JsonFormat {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let metadata = event.metadata();
         let mut fields = Fields::default();
@@ -81,7 +81,11 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
         let time = jiff::Timestamp::from_nanosecond(unix_ns().into()).unwrap_or_default();
         let caller = Value::from(metadata.target());
         let message = fields.message.unwrap_or_else(|| metadata.name().into());
-        writeln!(line, r#"{{"level":"{level}","ts":"{time:.6}","caller":{caller},"msg":{message}{}}}"#, fields.others)
+        writeln!(
+            line,
+            r#"{{"level":"{level}","ts":"{time:.6}","caller":{caller},"msg":{message}{}}}"#,
+            fields.other_fields
+        )
     }
 }
 
@@ -89,7 +93,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
 struct Fields {
     message: Option<Value>,
     /// The other fields, formatted as members of a JSON object, each preceded by a comma.
-    others: String,
+    other_fields: String,
 }
 
 impl Fields {
@@ -98,8 +102,10 @@ impl Fields {
             "message" => self.message = Some(value.into()),
             // A field whose name is one of etcd's keys gets a prefix. For example, the audit log has a `caller` of its
             // own.
-            name @ ("level" | "ts" | "caller" | "msg") => self.others += &format!(r#","ios-{name}":{}"#, value.into()),
-            name => self.others += &format!(",{}:{}", Value::from(name), value.into()),
+            name @ ("level" | "ts" | "caller" | "msg") => {
+                self.other_fields += &format!(r#","ios-{name}":{}"#, value.into())
+            }
+            name => self.other_fields += &format!(",{}:{}", Value::from(name), value.into()),
         }
     }
 }

@@ -23,7 +23,7 @@ pub fn random_seed() -> Result<u64, CommandError> {
 /// Runs `prepare`, which makes `data` ready for the start, and returns its result with the faults that the variable
 /// requests. `bootstraps_test_cluster` says whether an empty directory bootstraps a single-member cluster or a member
 /// of `ios dev`.
-pub fn guard<T>(
+pub fn prepare_with_faults<T>(
     data: &Path,
     bootstraps_test_cluster: bool,
     prepare: impl FnOnce() -> Result<T, CommandError>,

@@ -6,7 +6,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{columns, data, line},
+    process::output::{format_table, print_bytes, print_line},
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -27,8 +27,8 @@ const PAGE_BYTES: usize = 4096;
 pub fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let directory = DataDirectory::read(path)?;
     match global.output.unwrap_or(Format::Table) {
-        Format::Json => line(directory.to_json())?,
-        Format::Table | Format::Wide | Format::Simple => data(directory.to_text().as_bytes())?,
+        Format::Json => print_line(directory.to_json())?,
+        Format::Table | Format::Wide | Format::Simple => print_bytes(directory.to_text().as_bytes())?,
     }
     Ok(Exit::Ok)
 }
@@ -36,19 +36,19 @@ pub fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
 pub fn fsck(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let problems = DataDirectory::read(path)?.problems();
     match global.output.unwrap_or(Format::Table) {
-        Format::Json => line(Value::from_iter(problems.iter().map(String::as_str)))?,
+        Format::Json => print_line(Value::from_iter(problems.iter().map(String::as_str)))?,
         Format::Table | Format::Wide | Format::Simple if problems.is_empty() => {
-            line(format_args!("{}: nothing is wrong", path.display()))?;
+            print_line(format_args!("{}: nothing is wrong", path.display()))?;
         }
         Format::Table | Format::Wide | Format::Simple => {
-            problems.iter().try_for_each(|problem| line(format_args!("{}: {problem}", path.display())))?;
+            problems.iter().try_for_each(|problem| print_line(format_args!("{}: {problem}", path.display())))?;
         }
     }
     Ok(if problems.is_empty() { Exit::Ok } else { Exit::Unhealthy })
 }
 
 /// The problems of the data directory of a stopped member, one sentence per problem.
-pub fn problems(data: &Path) -> Result<Vec<String>, CommandError> {
+pub fn find_problems(data: &Path) -> Result<Vec<String>, CommandError> {
     Ok(DataDirectory::read(data)?.problems())
 }
 
@@ -126,7 +126,7 @@ impl DataDirectory {
 
     fn remedy(&self) -> &'static str {
         let initial_members = self.identity.bootstrapped.as_ref().map(|(_, disks)| disks.len());
-        let members = self.identity.entered.as_ref().map(|epoch| epoch.draft.members.len()).or(initial_members);
+        let members = self.identity.entered.as_ref().map(|epoch| epoch.spec.members.len()).or(initial_members);
         if self.is_sealed || members == Some(1) {
             "no peer can repair that: save what is intact with `ios recover`, or restore a backup"
         } else {
@@ -189,10 +189,10 @@ impl DataDirectory {
         let mut text = format!(
             "member    {} of cluster {cluster}, disk {}, incarnation {}{sealed}\npromised  view {}\nlog       {log}, \
              committed up to {}\nsnapshot  {snapshot}\n\n",
-            identity.node, identity.nonce, identity.incarnation, identity.promised, recovered.commit_index,
+            identity.node, identity.directory_id, identity.incarnation, identity.promised, recovered.commit_index,
         );
         let rows: Vec<Vec<String>> = self.files.iter().map(FileSummary::row).collect();
-        text += &columns(&["FILE", "BYTES", "RECORDS", "CORRUPT", "INDEXES"], &rows);
+        text += &format_table(&["FILE", "BYTES", "RECORDS", "CORRUPT", "INDEXES"], &rows);
         for problem in self.problems() {
             text += &format!("\n{problem}\n");
         }
@@ -204,7 +204,7 @@ impl DataDirectory {
         json!({
             "member": identity.node.0,
             "cluster": identity.bootstrapped.as_ref().map(|(cluster, _)| cluster.to_string()),
-            "disk": identity.nonce.to_string(),
+            "disk": identity.directory_id.to_string(),
             "incarnation": identity.incarnation.0,
             "sealed": self.is_sealed,
             "promised": identity.promised.to_string(),

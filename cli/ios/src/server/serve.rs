@@ -3,10 +3,10 @@
 use super::fault_variable;
 use crate::{
     cluster::address_checks,
-    connection::file,
+    connection::read_cluster_file,
     exit::{CommandError, Exit},
     options::{Global, MemberArguments, Serve, client_tls::tls},
-    process::{allocator, nonblocking_output, output::notice, signals, systemd},
+    process::{allocator, nonblocking_output, output::print_notice, signals, systemd},
 };
 use iosdb_admin::{
     Cluster,
@@ -16,7 +16,7 @@ use iosdb_admin::{
 };
 use iosdb_config::{
     ClusterFile, DISK_MIN, Listen, Replace, Reservations,
-    shell_commands::{absolute_text, find_listener, move_aside, own_command, program, quoted},
+    shell_commands::{absolute_text, find_listener_command, move_aside_command, own_command, program, quoted},
 };
 use iosdb_core::{
     ClusterId, Fault, Nanos, NodeId, OpenError,
@@ -26,7 +26,7 @@ use iosdb_core::{
 };
 use iosdb_net::{ListenError, tls::TlsMode};
 use iosdb_server::{
-    Directory, DirectoryError, End, Owner, Server, ServerConfig, ServerError, Stopper,
+    Directory, DirectoryError, ExitReason, Owner, Server, ServerConfig, ServerError, Stopper,
     lifecycle::{self, JoinTarget, ServerBinary},
 };
 use iosdb_store::Store;
@@ -48,9 +48,9 @@ const NO_DATA_HINT: &str = ". If this member has served before, check the path a
     cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts with --init";
 
 pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
-    let file = file(global)?;
+    let file = read_cluster_file(global)?;
     let id = member_id(&file, arguments, global)?;
-    let data = data(arguments, id);
+    let data = data_directory(arguments, id);
     let config = global.config.as_deref();
     let listen = Listen::default();
     let command = ServeCommand { id, config, data: &data, listen: &listen, log: None };
@@ -61,10 +61,10 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
         error
     })?;
     report_owner(&data);
-    notice(format_args!("formatted {} for member {id} of a cluster of {}", data.display(), file.members.len()));
+    print_notice(format_args!("formatted {} for member {id} of a cluster of {}", data.display(), file.members.len()));
     address_checks::warn_about_other_machine(&file, id);
     if package::is_service(config, &data) {
-        notice(format_args!("start this member: {}", package::ENABLE));
+        print_notice(format_args!("start this member: {}", package::ENABLE));
     }
     Ok(Exit::Ok)
 }
@@ -75,7 +75,7 @@ pub fn occupied_hint(error: &ServerError, global: &Global, data: &Path) -> Optio
         matches!(error, ServerError::Directory(DirectoryError::Formatted(_) | DirectoryError::Locked { .. }));
     (is_occupied && package::is_service(global.config.as_deref(), data)).then(|| {
         let stop = package::STOP;
-        let empty = move_aside(package::DATA);
+        let empty = move_aside_command(package::DATA);
         format!(
             "\nOnly to give up that cluster, stop all its members. Then move the data aside:\n  \
              {stop}\n  {empty}\n  {}",
@@ -88,15 +88,17 @@ pub fn occupied_hint(error: &ServerError, global: &Global, data: &Path) -> Optio
 pub fn report_owner(data: &Path) {
     let path = data.display();
     if let Some(owner) = Owner::of_files_as_root(data) {
-        notice(format_args!("the new files in {path} belong to {owner}, like their parent directory"));
+        print_notice(format_args!("the new files in {path} belong to {owner}, like their parent directory"));
     } else if let Some(owner) = Owner::to_preserve_as_root(data) {
-        notice(format_args!("warning: root cannot hand the files in {path} over to {owner}, who needs `chown -R`"));
+        print_notice(format_args!(
+            "warning: root cannot hand the files in {path} over to {owner}, who needs `chown -R`"
+        ));
     }
 }
 
 /// Runs a member until shutdown or a fatal fault.
 pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
-    let mut file = file(global)?;
+    let mut file = read_cluster_file(global)?;
     let id = member_id(&file, &serve.member, global)?;
     let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
     let listen = Listen { peer, client, http, etcd, metrics };
@@ -106,7 +108,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     if serve.until_eof {
         stop_at_end_of_input(stopper.clone())?;
     }
-    let data = data(&serve.member, id);
+    let data = data_directory(&serve.member, id);
     let config = global.config.as_deref();
     let log = global.log.as_deref();
     let command = ServeCommand { id, config, data: &data, listen: &listen, log };
@@ -133,8 +135,9 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         forces_new_cluster: serve.force_new_cluster == Some(id),
         ..Intent::default()
     };
-    let (_, faults) =
-        fault_variable::guard(&data, bootstraps_test_cluster, || lifecycle::prepare(binary, &data, intent))?;
+    let (_, faults) = fault_variable::prepare_with_faults(&data, bootstraps_test_cluster, || {
+        lifecycle::prepare(binary, &data, intent)
+    })?;
     file.options.replace_after =
         if serve.replace { Some(Nanos::ZERO) } else { (file.replace == Replace::Auto).then_some(file.replace_after) };
     warn_if_readable_by_all(&data);
@@ -183,10 +186,10 @@ pub(super) fn start(
     stopper: &OnceLock<Stopper>,
     explain: impl FnOnce(ServerError) -> CommandError,
 ) -> Result<Server, CommandError> {
-    let server =
-        Server::start_with_doctor(config, iosdb_store_server::store(reserved), doctor::examine).map_err(explain)?;
+    let server = Server::start_with_doctor(config, iosdb_store_server::store(reserved), doctor::console_diagnostics)
+        .map_err(explain)?;
     stopper.set(server.stopper()).expect("there is one server");
-    spawn_thread("free memory", allocator::return_free_memory)?;
+    spawn_thread("free memory", allocator::run_purge_loop)?;
     Ok(server)
 }
 
@@ -283,17 +286,17 @@ impl ServerBinary for ServeBinary<'_> {
 }
 
 /// The exit code of a member that has stopped. If the member has failed, returns its error with a suggested command.
-fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
+fn exit_code_of(end: ExitReason, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
     match end {
-        End::Stopped => Ok(Exit::Ok),
-        End::Fenced(fault @ Fault::Removed { .. }) => {
+        ExitReason::Stopped => Ok(Exit::Ok),
+        ExitReason::Fenced(fault @ Fault::Removed { .. }) => {
             tracing::info!("{fault}");
             if let Some(disable) = systemctl("disable") {
                 tracing::info!("so that a reboot does not start it again, run: {disable}");
             }
             Ok(Exit::Ok)
         }
-        End::Fenced(fault) => {
+        ExitReason::Fenced(fault) => {
             let mut error = CommandError::from_fault(&fault);
             if matches!(fault, Fault::Disk { .. }) {
                 error.message.extend(command.start_text().map(|text| format!(": {text}")));
@@ -301,7 +304,7 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
             error.message.extend(new_disk::hint::for_fault(&fault, file, command, tls()));
             Err(error)
         }
-        End::Poll(error) => Err(CommandError::system("wait for events", error)),
+        ExitReason::Poll(error) => Err(CommandError::system("wait for events", error)),
     }
 }
 
@@ -348,7 +351,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         },
         ServerError::Directory(Formatted(_)) => command.start_text(),
         ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
-            Some(find_listener(address.port()))
+            Some(find_listener_command(address.port()))
         }
         _ => None,
     };
@@ -486,7 +489,7 @@ pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Globa
 }
 
 /// The data directory: `--data`, or else the default for this member.
-pub fn data(arguments: &MemberArguments, id: NodeId) -> PathBuf {
+pub fn data_directory(arguments: &MemberArguments, id: NodeId) -> PathBuf {
     arguments.data.clone().unwrap_or_else(|| PathBuf::from(format!("ios-data-{}", id.0)))
 }
 
@@ -495,12 +498,12 @@ fn exit_on_panic() {
     std::panic::set_hook(Box::new(|info| {
         // The default hook is not called, because it writes directly to stderr and could block for ever.
         let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
-        notice(format_args!("thread '{thread}' {info}"));
+        print_notice(format_args!("thread '{thread}' {info}"));
         let trace = Backtrace::capture();
         if trace.status() == BacktraceStatus::Captured {
-            notice(trace);
+            print_notice(trace);
         }
-        notice("ios: internal error, see above. This member exits without a graceful shutdown; start it again");
+        print_notice("ios: internal error, see above. This member exits without a graceful shutdown; start it again");
         nonblocking_output::exit(Exit::Invariant as i32);
     }));
 }
@@ -516,11 +519,11 @@ fn stop(stopper: &OnceLock<Stopper>) {
     #[expect(clippy::disallowed_methods, reason = "this thread exists only to wait for the timeout")]
     let exit_after_timeout = || {
         std::thread::sleep(SHUTDOWN_TIMEOUT);
-        notice("ios: the member does not stop, perhaps because its disk hangs; forcing it to exit");
+        print_notice("ios: the member does not stop, perhaps because its disk hangs; forcing it to exit");
         nonblocking_output::exit(Exit::Error as i32);
     };
     if let Err(error) = spawn_thread("stop timeout", exit_after_timeout) {
-        notice(format_args!("ios: {error}"));
+        print_notice(format_args!("ios: {error}"));
     }
 }
 
@@ -528,8 +531,8 @@ fn stop(stopper: &OnceLock<Stopper>) {
 /// because tools such as logrotate send them to all members at once.
 fn stop_on_signals(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
     let mut is_stopping = false;
-    signals::handle(&[signals::STOP, signals::RELOAD].concat(), move |signal| {
-        if signals::RELOAD.contains(&signal) {
+    signals::spawn_handler(&[signals::STOP_SIGNALS, signals::RELOAD_SIGNALS].concat(), move |signal| {
+        if signals::RELOAD_SIGNALS.contains(&signal) {
             tracing::warn!("{} is ignored: a member reads its settings only at startup", signals::name(signal));
         } else if std::mem::replace(&mut is_stopping, true) {
             nonblocking_output::exit(128 + signal);

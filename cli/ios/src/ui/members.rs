@@ -6,7 +6,7 @@ use crate::{
     exit::CommandError,
     options::{
         Global,
-        client_tls::{TlsOptions, at, tls},
+        client_tls::{TlsOptions, target_at, tls},
     },
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -42,7 +42,7 @@ pub struct Members {
     /// The header lines that are added to every forwarded request.
     headers: String,
     /// The client addresses with the chosen one first, and until when that choice holds.
-    choice: Mutex<(Vec<String>, Time)>,
+    chosen_addresses: Mutex<(Vec<String>, Time)>,
 }
 
 impl Members {
@@ -56,15 +56,20 @@ impl Members {
         if let Some(Credentials { user, password }) = credentials {
             headers += &format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:{password}")));
         }
-        let members =
-            Self { cluster, timeout, tls: global.tls.clone(), headers, choice: (addresses, Time::ZERO).into() };
-        members.choose(false).map(|_| members)
+        let members = Self {
+            cluster,
+            timeout,
+            tls: global.tls.clone(),
+            headers,
+            chosen_addresses: (addresses, Time::ZERO).into(),
+        };
+        members.choose_member(false).map(|_| members)
     }
 
     /// Returns the address of the member to use. The choice changes only when that member fails, or lacks a leader that
     /// another one has.
-    fn choose(&self, has_failed: bool) -> Result<String, CommandError> {
-        let (mut addresses, until) = self.choice.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    fn choose_member(&self, has_failed: bool) -> Result<String, CommandError> {
+        let (mut addresses, until) = self.chosen_addresses.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if !has_failed && Clock::default().now() < until {
             return Ok(addresses.swap_remove(0));
         }
@@ -93,7 +98,7 @@ impl Members {
         others.retain(|other| !addresses.contains(other));
         addresses.extend(others);
         addresses.sort_by_key(|address| *address != chosen);
-        *self.choice.lock().unwrap_or_else(PoisonError::into_inner) =
+        *self.chosen_addresses.lock().unwrap_or_else(PoisonError::into_inner) =
             (addresses, Clock::default().now() + PROBE_INTERVAL);
         Ok(chosen)
     }
@@ -101,7 +106,7 @@ impl Members {
     /// Connects to the chosen member. The certificates are read each time, so that a renewal needs no restart.
     fn connect(&self, has_failed: bool) -> io::Result<(Stream, String)> {
         let address =
-            self.choose(has_failed).map_err(|error| io::Error::new(ErrorKind::NotConnected, error.message))?;
+            self.choose_member(has_failed).map_err(|error| io::Error::new(ErrorKind::NotConnected, error.message))?;
         let identity = self.tls.cert.as_deref().zip(self.tls.cert_key.as_deref());
         let config = self.tls.cacert.as_deref().map(|ca| client_config(ca, identity, b"http/1.1").map(Arc::new));
         let socket = connect(address.as_str(), self.timeout)?;
@@ -148,7 +153,7 @@ impl Members {
 /// Whether a member votes and has a leader, and the addresses that it knows. Like every connection of `ios`, this fails
 /// at another cluster, and where the password would cross a network in plain text.
 fn probe(cluster: ClusterId, address: &str, timeout: Nanos) -> Result<(bool, Vec<String>), MemberError> {
-    let mut connection = DirectConnection::to_member(cluster, &at(address), timeout)?;
+    let mut connection = DirectConnection::to_member(cluster, &target_at(address), timeout)?;
     let mut send = |body| connection.send_request(&ClientRequest::new(0, body));
     match (send(Body::Members)?, send(Admin::Status.into())?) {
         (ClientResponse::Members { members, .. }, ClientResponse::Status { status, .. }) => {

@@ -33,7 +33,7 @@ use subtle::ConstantTimeEq;
 
 /// The maximum number of connections that have not presented the secret. Beyond that, the oldest is closed, so that
 /// idle connections cannot lock the user out.
-const UNAUTHENTICATED_MAX: usize = 64;
+const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 64;
 
 #[derive(Args, Debug)]
 pub struct Ui {
@@ -48,11 +48,11 @@ pub struct Ui {
 struct Console {
     address: SocketAddr,
     secret: String,
-    link: Mutex<Link>,
+    link: Mutex<LoginLink>,
     members: Members,
 }
 
-struct Link {
+struct LoginLink {
     code: String,
     url: String,
     /// A temporary HTML page that redirects to `url`.
@@ -66,13 +66,13 @@ pub fn run(global: &Global, options: &Ui, credentials: Option<Credentials>) -> R
     let to_error = |error: io::Error| CommandError::system(&format!("serve the console at {address}"), error);
     let listener = TcpListener::bind(address).map_err(to_error)?;
     let address = listener.local_addr().map_err(to_error)?;
-    let mut link = Link::new(address).map_err(to_error)?;
-    output::notice("The console runs with your rights until Ctrl-C. This link works once:");
-    output::line(&link.url)?;
+    let mut link = LoginLink::new(address).map_err(to_error)?;
+    output::print_notice("The console runs with your rights until Ctrl-C. This link works once:");
+    output::print_line(&link.url)?;
     if !options.no_open
         && let Err(error) = link.open_in_browser()
     {
-        output::notice(format_args!("cannot start a browser: {error}; open the link yourself"));
+        output::print_notice(format_args!("cannot start a browser: {error}; open the link yourself"));
     }
     let console = Console { address, secret: new_secret().map_err(to_error)?, link: link.into(), members };
     Arc::new(console).accept(&listener).map_err(to_error)
@@ -82,7 +82,7 @@ fn new_secret() -> io::Result<String> {
     Ok(format!("{:032x}", iosdb_net::random()?))
 }
 
-impl Link {
+impl LoginLink {
     fn new(address: SocketAddr) -> io::Result<Self> {
         let code = new_secret()?;
         Ok(Self { url: format!("http://{address}/ui/#code={code}"), code, file: None })
@@ -117,7 +117,7 @@ impl Console {
                 accepted => accepted?.0,
             };
             unauthenticated_sockets.retain(|unauthenticated| unauthenticated.strong_count() > 0);
-            if unauthenticated_sockets.len() == UNAUTHENTICATED_MAX
+            if unauthenticated_sockets.len() == UNAUTHENTICATED_CONNECTIONS_MAX
                 && let Some(oldest) = unauthenticated_sockets.pop_front().and_then(|oldest| oldest.upgrade())
             {
                 _ = oldest.shutdown(Shutdown::Both);
@@ -129,21 +129,22 @@ impl Console {
         }
     }
 
-    /// Handles one request. The connection counts towards [`UNAUTHENTICATED_MAX`] until `unauthenticated` is dropped.
+    /// Handles one request. The connection counts towards [`UNAUTHENTICATED_CONNECTIONS_MAX`] until `unauthenticated`
+    /// is dropped.
     fn serve(&self, socket: &TcpStream, unauthenticated: Arc<TcpStream>) -> io::Result<()> {
         let mut reader = BufReader::new(socket);
         let Some(request) = Request::read(&mut reader) else {
             return respond_with_text(socket, 400, "this is no valid request");
         };
         let path = request.target.split('?').next().unwrap_or_default();
-        if request.is_foreign() {
+        if request.is_cross_origin() {
             respond_with_text(socket, 403, "only the console's own pages may use this port")
         } else if request.method == "GET" && (matches!(path, "/" | "/ui") || path.starts_with("/ui/")) {
             let mark_as_local =
                 |file: bytes::Bytes| String::from_utf8_lossy(&file).replace("<body>", "<body data-local>");
             respond(socket, &iosdb_store_server::console_file(path).map(mark_as_local))
         } else if request.method == "POST" && path == "/session" {
-            self.redeem(socket, &request)
+            self.redeem_link_code(socket, &request)
         } else if has_bearer_token(&request, &self.secret) {
             drop(unauthenticated);
             match request.read_body(&mut reader) {
@@ -156,14 +157,14 @@ impl Console {
     }
 
     /// Exchanges the code of the link for the secret.
-    fn redeem(&self, socket: &TcpStream, request: &Request) -> io::Result<()> {
+    fn redeem_link_code(&self, socket: &TcpStream, request: &Request) -> io::Result<()> {
         let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
         if !has_bearer_token(request, &link.code) {
             drop(link);
             return respond_with_text(socket, 401, "this link is not valid, or was used before");
         }
-        *link = Link::new(self.address)?;
-        output::notice(format_args!("A browser has used the link. For another tab:\n{}", link.url));
+        *link = LoginLink::new(self.address)?;
+        output::print_notice(format_args!("A browser has used the link. For another tab:\n{}", link.url));
         drop(link);
         respond_with_text(socket, 200, &self.secret)
     }

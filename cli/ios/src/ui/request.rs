@@ -50,7 +50,7 @@ impl Request {
 
     /// Whether the request comes from a page of another origin, or from one whose host name was rebound to this machine
     /// (DNS rebinding). The port in `Host` is not checked, because it may be that of a tunnel.
-    pub fn is_foreign(&self) -> bool {
+    pub fn is_cross_origin(&self) -> bool {
         let host = self.header("host").unwrap_or_default();
         !["127.0.0.1", "localhost"].contains(&host_of(host))
             || self.header("origin").is_some_and(|origin| origin.strip_prefix("http://") != Some(host))

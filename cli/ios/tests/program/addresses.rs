@@ -3,7 +3,7 @@
 
 use crate::{
     bad_input::assert_command_rejected,
-    fixture::{Cluster, TIMEOUT, code_and_text, eventually, unique_loopback_address},
+    fixture::{Cluster, TIMEOUT, eventually, exit_code_and_output, unique_loopback_address},
 };
 use std::{fs, time::Instant};
 
@@ -21,10 +21,10 @@ fn malformed_endpoint_is_rejected() {
         ("10.0.0.256:7200", "four numbers"),
         ("fe80::1:7200", "in brackets"),
     ] {
-        let (code, text) = code_and_text(&mut cluster.command(&["get", "a", "--endpoints", endpoint]));
+        let (code, text) = exit_code_and_output(&mut cluster.command(&["get", "a", "--endpoints", endpoint]));
         assert!(code == 2 && text.contains(cause), "{endpoint}: {code}: {text}");
     }
-    let (_, text) = code_and_text(&mut cluster.command(&["status", "--endpoints", "nowhere.invalid:1"]));
+    let (_, text) = exit_code_and_output(&mut cluster.command(&["status", "--endpoints", "nowhere.invalid:1"]));
     assert!(!text.contains("uncategorized"), "{text}");
     cluster.edit_config(|text| text.replace("client = \"", "client = \"http://"));
     assert_command_rejected(&mut cluster.command(&["status"]), 2, &["ios.toml", "without a scheme"]);
@@ -36,7 +36,9 @@ fn health_probe_reports_whether_one_member_is_ready() {
     let metrics = format!("{}:7500", cluster.addresses[0]);
     let probe = |cluster: &Cluster, format: &str| {
         let mut command = cluster.command(&["health", "--probe", &metrics, "--output", format]);
-        code_and_text(command.env("HTTP_PROXY", "http://127.0.0.1:1").env_remove("NO_PROXY").env_remove("no_proxy"))
+        exit_code_and_output(
+            command.env("HTTP_PROXY", "http://127.0.0.1:1").env_remove("NO_PROXY").env_remove("no_proxy"),
+        )
     };
     let (code, text) = probe(&cluster, "simple");
     assert!(code == 6 && text.contains("ios serve --metrics"), "{code}: {text}");
@@ -74,12 +76,12 @@ fn wrong_port_is_reported_without_waiting_for_the_timeout() {
         ] {
             let started = Instant::now();
             let (code, text) =
-                code_and_text(cluster.command(&["--endpoints", &endpoint, "--timeout", "30s"]).args(command));
+                exit_code_and_output(cluster.command(&["--endpoints", &endpoint, "--timeout", "30s"]).args(command));
             assert!(code == 6 && text.contains(cause) && !text.contains("stop it"), "{command:?}: {code}: {text}");
             assert!(started.elapsed() < TIMEOUT, "{command:?}");
         }
         let both = format!("{endpoint},{}", cluster.client_address(0));
-        let (_, text) = code_and_text(&mut cluster.command(&["status", "--endpoints", &both]));
+        let (_, text) = exit_code_and_output(&mut cluster.command(&["status", "--endpoints", &both]));
         assert!(text.contains(cause) && text.contains("leader"), "{text}");
     }
 }
@@ -95,7 +97,7 @@ fn id_is_required_if_the_configuration_lists_several_members() {
         assert_command_rejected(cluster.command(command).arg("--data").arg(&data), 2, &expected_texts);
         assert!(!fs::exists(&data).unwrap());
     }
-    let (code, text) = code_and_text(cluster.command(&["init", "--id", "0"]).arg("--data").arg(&data));
+    let (code, text) = exit_code_and_output(cluster.command(&["init", "--id", "0"]).arg("--data").arg(&data));
     assert!(code == 0 && text.contains("this machine has the address of n1, not that of n0"), "{text}");
 }
 
@@ -129,7 +131,7 @@ fn member_is_not_added_with_an_unreachable_address() {
     let listen_address = cluster.client_address(new_member).to_string();
     let advertised_address = format!("{}:7200", unique_loopback_address());
     cluster.edit_config(|text| text.replace(&listen_address, &advertised_address));
-    cluster.start_new_disk(new_member, &["--listen-client", &listen_address]);
+    cluster.start_with_empty_data(new_member, &["--listen-client", &listen_address]);
     eventually("the new machine has joined the cluster", || cluster.log(new_member).contains("joined the cluster"));
     assert!(!cluster.log(new_member).contains("is bootstrapped"), "{}", cluster.log(new_member));
     let mut add = cluster.command(&["member", "add", "2", "--timeout", "15s"]);

@@ -4,27 +4,27 @@
 use crate::fixture::{
     Cluster, Process,
     archive::{Archive, time_between_writes},
-    code_and_text, eventually,
+    eventually, exit_code_and_output,
 };
 use iosdb_store::archive::Object;
 use std::{fs, path::PathBuf, process::Command};
 
 const FLUSH_OFTEN: &str = "--flush-every 50ms";
 
-fn start(settings: &str) -> (Cluster, Archive) {
+fn start_with_archive(settings: &str) -> (Cluster, Archive) {
     let cluster = Cluster::start(1, settings);
     cluster.ios(&["put", "conf/a", "first"]);
     let target = cluster.root.path().join("archive").display().to_string();
     (cluster, Archive { target, variables: Vec::new() })
 }
 
-fn objects(archive: &Archive) -> impl Iterator<Item = (Object, PathBuf)> {
+fn archive_objects(archive: &Archive) -> impl Iterator<Item = (Object, PathBuf)> {
     let entries = fs::read_dir(&archive.target).unwrap().map(Result::unwrap);
     entries.filter_map(|entry| Some((Object::parse(entry.file_name().to_str()?)?.1, entry.path())))
 }
 
 /// The values that `ios history` prints in its last column, joined by spaces.
-fn history(cluster: &Cluster, archive: &Archive, options: &str) -> String {
+fn history_values(cluster: &Cluster, archive: &Archive, options: &str) -> String {
     let text = archive.expect(cluster, &format!("history --archive TARGET {options}"), 0, "unverified");
     let rows = text.lines().filter(|line| line.contains("unverified"));
     rows.filter_map(|row| row.split_whitespace().last()).collect::<Vec<_>>().join(" ")
@@ -32,7 +32,7 @@ fn history(cluster: &Cluster, archive: &Archive, options: &str) -> String {
 
 #[test]
 fn compacted_values_can_be_read_from_the_archive() {
-    let (mut cluster, archive) = start("");
+    let (mut cluster, archive) = start_with_archive("");
     let writer = archive.follow(&cluster, FLUSH_OFTEN);
     cluster.ios(&["put", "conf/a", "second"]);
     cluster.ios(&["put", "leased", "1", "--ttl", "1h"]);
@@ -45,7 +45,7 @@ fn compacted_values_can_be_read_from_the_archive() {
     let writer = archive.follow(&cluster, "--flush-every 50ms --every 1ms");
     cluster.ios(&["put", "conf/b", "new"]);
     cluster.ios(&["compact", "6"]);
-    archive.catch_up(&cluster);
+    archive.await_caught_up(&cluster);
     eventually("there are further bases", || archive.inspect(&cluster)["bases"].as_u64() > Some(2));
     drop(writer);
 
@@ -61,20 +61,20 @@ fn compacted_values_can_be_read_from_the_archive() {
     archive.expect(&cluster, "get conf/a --at 0s --archive TARGET", 4, "it ends at");
     archive.expect(&cluster, "history conf/a --from 0s --archive TARGET", 3, "the archive ends at");
     archive.expect(&cluster, &format!("export --at {before} --archive TARGET"), 0, &export);
-    assert_eq!(history(&cluster, &archive, "conf/a"), "third second first");
-    assert_eq!(history(&cluster, &archive, &format!("--prefix conf/ --from {before}")), "new third");
-    assert_eq!(history(&cluster, &archive, "--prefix conf/ --to 5 --limit 1"), "third");
+    assert_eq!(history_values(&cluster, &archive, "conf/a"), "third second first");
+    assert_eq!(history_values(&cluster, &archive, &format!("--prefix conf/ --from {before}")), "new third");
+    assert_eq!(history_values(&cluster, &archive, "--prefix conf/ --to 5 --limit 1"), "third");
     let restored_cluster = archive.restore(3, &format!("--at {before}"));
     assert_eq!(restored_cluster.ios(&["ls"]), "conf/a, second\nleased, 1\n");
 }
 
 #[test]
 fn archiving_continues_after_a_restore() {
-    let (mut cluster, archive) = start("");
+    let (mut cluster, archive) = start_with_archive("");
     let old_cluster_id = cluster.status(0).unwrap().cluster.unwrap();
     let writer = archive.follow(&cluster, "--flush-every 50ms --timeout 3s");
     cluster.ios(&["put", "conf/a", "mistake"]);
-    archive.catch_up(&cluster);
+    archive.await_caught_up(&cluster);
     cluster.kill(0);
     let time_between_clusters = time_between_writes();
     fs::remove_dir_all(cluster.data(0)).unwrap();
@@ -83,7 +83,7 @@ fn archiving_continues_after_a_restore() {
     assert!(printed.contains("authentication is off"), "{printed}");
     cluster.start_member(0);
     archive.expect(&cluster, "put conf/a new", 0, "OK");
-    archive.catch_up(&cluster);
+    archive.await_caught_up(&cluster);
     drop(writer);
     drop(archive.follow(&cluster, "--flush-every 50ms --keep-for 1ms"));
     archive.expect(&cluster, "backup inspect TARGET", 0, &old_cluster_id.to_string());
@@ -93,14 +93,14 @@ fn archiving_continues_after_a_restore() {
     for at in [&time_between_clusters, "1000"] {
         archive.expect(&cluster, &format!("get conf/a --archive TARGET --at {at}"), 4, "between two timelines");
     }
-    let history = history(&cluster, &archive, "conf/a");
+    let history = history_values(&cluster, &archive, "conf/a");
     assert!(history.starts_with("new") && history.ends_with("mistake first"), "{history}");
 }
 
 #[test]
 fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_newest() {
-    let (cluster, archive) = start("");
-    let (unrelated_cluster, unrelated_archive) = start("");
+    let (cluster, archive) = start_with_archive("");
+    let (unrelated_cluster, unrelated_archive) = start_with_archive("");
     // High revisions, as after a restore or an import, do not make a cluster a successor.
     unrelated_archive.expect(&unrelated_cluster, "backup TARGET/", 0, "");
     let restored_cluster = unrelated_archive.restore(1, "");
@@ -123,10 +123,10 @@ fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_ne
 
 #[test]
 fn a_restored_cluster_warns_until_it_is_archived_again() {
-    let (cluster, archive) = start("");
+    let (cluster, archive) = start_with_archive("");
     drop(archive.follow(&cluster, "--flush-every 50ms --warn-after 1s"));
     let restored_cluster = archive.restore(1, "");
-    let warns = || code_and_text(&mut restored_cluster.command(&["doctor"])).1.contains("a backup is overdue");
+    let warns = || exit_code_and_output(&mut restored_cluster.command(&["doctor"])).1.contains("a backup is overdue");
     eventually("the cluster warns", warns);
     let _writer = archive.follow(&restored_cluster, FLUSH_OFTEN);
     eventually("the warning ends", || !warns());
@@ -134,11 +134,11 @@ fn a_restored_cluster_warns_until_it_is_archived_again() {
 
 #[test]
 fn restore_drill_does_not_supersede_the_archived_cluster() {
-    let (cluster, archive) = start("");
+    let (cluster, archive) = start_with_archive("");
     let mut writer = archive.follow(&cluster, FLUSH_OFTEN);
-    let drill = archive.restore(1, "");
-    let _drill_writer = archive.follow(&drill, FLUSH_OFTEN);
-    eventually("the drill is archived", || objects(&archive).any(|(object, _)| object.end().revision.0 > 2));
+    let restored = archive.restore(1, "");
+    let _drill_writer = archive.follow(&restored, FLUSH_OFTEN);
+    eventually("the drill is archived", || archive_objects(&archive).any(|(object, _)| object.end().revision.0 > 2));
     time_between_writes();
     cluster.ios(&["put", "conf/a", "second"]);
     writer.stop(rustix::process::Signal::TERM);
@@ -147,11 +147,11 @@ fn restore_drill_does_not_supersede_the_archived_cluster() {
 
 #[test]
 fn a_corrupted_or_missing_segment_is_never_skipped() {
-    let (cluster, archive) = start("");
+    let (cluster, archive) = start_with_archive("");
     let writer = archive.follow(&cluster, FLUSH_OFTEN);
     for value in ["second", "third"] {
         cluster.ios(&["put", "conf/a", value]);
-        archive.catch_up(&cluster);
+        archive.await_caught_up(&cluster);
     }
     drop(writer);
     let with_revision = |revision| {
@@ -159,7 +159,7 @@ fn a_corrupted_or_missing_segment_is_never_skipped() {
             Object::Segment(segment) => segment.start.revision.0 < revision && revision <= segment.end.revision.0,
             Object::Base(_) => false,
         };
-        objects(&archive).find(|(object, _)| has_revision(object)).unwrap().1
+        archive_objects(&archive).find(|(object, _)| has_revision(object)).unwrap().1
     };
     let segment = with_revision(3);
     let other_segment_bytes = fs::read(with_revision(4)).unwrap();
@@ -183,16 +183,16 @@ fn a_corrupted_or_missing_segment_is_never_skipped() {
 
 #[test]
 fn running_archive_writer_replaces_a_corrupted_base() {
-    let (cluster, archive) = start("");
+    let (cluster, archive) = start_with_archive("");
     let _writer = archive.follow(&cluster, "--flush-every 50ms --warn-after 1s");
     archive.survive_corrupted_bases(&cluster);
 }
 
 #[test]
 fn pruning_deletes_old_objects_and_no_other_file() {
-    let (cluster, archive) = start("");
+    let (cluster, archive) = start_with_archive("");
     drop(archive.follow(&cluster, FLUSH_OFTEN));
-    let old_objects: Vec<_> = objects(&archive).collect();
+    let old_objects: Vec<_> = archive_objects(&archive).collect();
     let unrelated_file = PathBuf::from(&archive.target).join("notes.base");
     fs::write(&unrelated_file, "of somebody else").unwrap();
     cluster.ios(&["put", "conf/a", "second"]);
@@ -205,7 +205,7 @@ fn pruning_deletes_old_objects_and_no_other_file() {
 
 #[test]
 fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive() {
-    let (mut cluster, archive) = start("");
+    let (mut cluster, archive) = start_with_archive("");
     drop(archive.follow(&cluster, FLUSH_OFTEN));
     let data = cluster.data(0);
     let copy = cluster.root.path().join("copy");
@@ -228,12 +228,12 @@ fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive()
 /// The file name of the backup has a date in the year 2100. The backup is used only if its content is the newest state.
 #[test]
 fn a_backup_with_a_later_date_is_ignored_if_the_archive_has_a_newer_state() {
-    let (cluster, archive) = start("");
+    let (cluster, archive) = start_with_archive("");
     let writer = archive.follow(&cluster, FLUSH_OFTEN);
     let backup = "backup TARGET/ios-21000101T000000Z.backup";
     archive.expect(&cluster, backup, 0, "revision 2");
     cluster.ios(&["put", "conf/a", "second"]);
-    archive.catch_up(&cluster);
+    archive.await_caught_up(&cluster);
     drop(writer);
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "second");
     cluster.ios(&["put", "conf/a", "third"]);
@@ -245,13 +245,13 @@ fn a_backup_with_a_later_date_is_ignored_if_the_archive_has_a_newer_state() {
 #[test]
 #[ignore = "nightly"]
 fn a_history_that_needs_several_replays_has_each_change_once() {
-    let (cluster, archive) = start("");
+    let (cluster, archive) = start_with_archive("");
     let writer = archive.follow(&cluster, FLUSH_OFTEN);
     fs::write(cluster.root.path().join("value"), vec![b'v'; 1_500_000]).unwrap();
     for _ in 0..96 {
         archive.expect(&cluster, "put conf/a --file value", 0, "OK");
     }
-    archive.catch_up(&cluster);
+    archive.await_caught_up(&cluster);
     drop(writer);
     let text = archive.expect(&cluster, "history conf/a --archive TARGET", 0, "(1500000 bytes)");
     let revisions: Vec<u64> = text.lines().filter_map(|row| row.split(' ').next()?.parse().ok()).collect();
@@ -260,7 +260,7 @@ fn a_history_that_needs_several_replays_has_each_change_once() {
 
 #[test]
 fn a_graceful_shutdown_stores_the_last_changes() {
-    let (cluster, archive) = start("");
+    let (cluster, archive) = start_with_archive("");
     let mut writer = Process::start(&mut archive.command(&cluster, "backup --follow TARGET --flush-every 1h"));
     eventually("there is a base", || archive.inspect(&cluster)["bases"] == 1);
     cluster.ios(&["put", "conf/a", "last"]);

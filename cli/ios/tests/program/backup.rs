@@ -2,10 +2,10 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, assert_success,
-        backups::{decompressed, delete_a_secret, has_no_secret, restored, unformatted_cluster},
-        clean_environment, eventually,
-        pages::{lines, transcript},
+        Cluster, IOS, TextOutput, assert_success,
+        backups::{decompressed, delete_a_secret, has_no_secret, restore_cluster, unformatted_cluster},
+        clean_environment, decode_output, eventually,
+        pages::{code_block_lines, transcript},
     },
     locking::RunningCommand,
 };
@@ -23,29 +23,23 @@ use std::{
 
 const PAGE: &str = include_str!("../../../../docs/operations/backup.md");
 
-fn utf8(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// The standard output, standard error and exit code of a command.
-fn decode_output(output: Output) -> (String, String, i32) {
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (text(output.stdout), text(output.stderr), output.status.code().unwrap())
-}
-
-fn ios(cluster: &Cluster, arguments: &[&str]) -> (String, String, i32) {
+fn ios(cluster: &Cluster, arguments: &[&str]) -> TextOutput {
     decode_output(cluster.command(arguments).args(["--timeout", "15s"]).output().unwrap())
 }
 
 fn back_up(cluster: &Cluster, options: &[&str]) -> PathBuf {
     let file = cluster.root.path().join("all.ios");
-    cluster.ios(&[&["backup", utf8(&file)], options].concat());
+    cluster.ios(&[&["backup", path_str(&file)], options].concat());
     file
 }
 
 /// Restores a member of `cluster`, whose data directory must not hold data yet.
-fn restore(cluster: &Cluster, id: u8, file: &Path, options: &[&str]) -> (String, String, i32) {
-    let mut command = cluster.command(&["restore", utf8(file), "--id", &id.to_string()]);
+fn restore(cluster: &Cluster, id: u8, file: &Path, options: &[&str]) -> TextOutput {
+    let mut command = cluster.command(&["restore", path_str(file), "--id", &id.to_string()]);
     decode_output(command.arg("--data").arg(cluster.data(id)).args(options).output().unwrap())
 }
 
@@ -65,12 +59,12 @@ fn restore_suggests_starting_the_member_only_if_it_is_not_running() {
     let mut new_cluster = unformatted_cluster(2);
     new_cluster.start_member_with_setup(0, "export IOS_NODE_REPLACE=auto");
     eventually("n0 waits for its data", || new_cluster.log(0).contains("this member waits"));
-    let (_, stderr_while_waiting, _) = restore(&new_cluster, 0, &file, &[]);
+    let TextOutput { stderr: stderr_while_waiting, .. } = restore(&new_cluster, 0, &file, &[]);
     assert!(
         stderr_while_waiting.contains("continues by itself") && !stderr_while_waiting.contains("start this member"),
         "{stderr_while_waiting}"
     );
-    let (_, stderr_while_stopped, _) = restore(&new_cluster, 1, &file, &[]);
+    let TextOutput { stderr: stderr_while_stopped, .. } = restore(&new_cluster, 1, &file, &[]);
     assert!(stderr_while_stopped.contains("start this member: "), "{stderr_while_stopped}");
     new_cluster.start_member(1);
     new_cluster.leader();
@@ -91,9 +85,10 @@ fn restored_cluster_continues_above_old_revisions_and_tokens() {
     assert!(last_old_token > token_before_backup);
 
     // The new cluster can have different members from the old one.
-    let new_cluster = restored(5, &file, &[]);
+    let new_cluster = restore_cluster(5, &file, &[]);
     assert_eq!(new_cluster.ios(&["get", "a"]), "2\n");
-    let (_, stderr, exit_code) = ios(&new_cluster, &["watch", "--from", &token_before_backup.to_string()]);
+    let TextOutput { stderr, code: exit_code, .. } =
+        ios(&new_cluster, &["watch", "--from", &token_before_backup.to_string()]);
     assert!(exit_code != 0 && stderr.contains("compacted"), "{stderr}");
     let first_new_token = next_fencing_token(&new_cluster);
     assert!(first_new_token > last_old_token + (1 << 32) && first_new_token < 1 << 53, "{first_new_token}");
@@ -113,7 +108,7 @@ fn watch_exits_when_its_cluster_is_replaced_by_a_restore() {
     (0..3).for_each(|id| cluster.kill(id));
     for id in 0..3 {
         fs::remove_dir_all(cluster.data(id)).unwrap();
-        assert_eq!(restore(&cluster, id, &file, &[]).2, 0);
+        assert_eq!(restore(&cluster, id, &file, &[]).code, 0);
         cluster.start_member(id);
     }
     for watch in &mut watches {
@@ -136,7 +131,7 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
     let save = |cluster: &Cluster, name: &str| {
         token_and_lease_id(cluster);
         let file = old_cluster.root.path().join(name);
-        cluster.ios(&["backup", utf8(&file)]);
+        cluster.ios(&["backup", path_str(&file)]);
         file
     };
     let older_backup = save(&old_cluster, "older");
@@ -150,12 +145,12 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
     // The cluster `standby` is restored first but started last. Its first revision must depend on the time of its
     // start, not on the time of the restore. The cluster `drill` stands for a rehearsal of a restore.
     let mut standby = unformatted_cluster(1);
-    assert_eq!(restore(&standby, 0, &older_backup, &[]).2, 0);
-    let drill = restored(1, &newer_backup, &[]);
-    let drill_backup = save(&drill, "drill");
-    assert_increased(&drill);
+    assert_eq!(restore(&standby, 0, &older_backup, &[]).code, 0);
+    let restored = restore_cluster(1, &newer_backup, &[]);
+    let drill_backup = save(&restored, "drill");
+    assert_increased(&restored);
     for file in [&older_backup, &drill_backup, &drill_backup] {
-        assert_increased(&restored(1, file, &[]));
+        assert_increased(&restore_cluster(1, file, &[]));
     }
     standby.start_member(0);
     standby.leader();
@@ -180,10 +175,10 @@ fn a_backup_whose_revision_is_ahead_of_the_clock_is_restored_with_a_warning() {
         old_cluster.ios(&["export"]).replace("\"revision\":1", &format!("\"revision\":{future_revision}")),
     )
     .unwrap();
-    old_cluster.ios(&["import", utf8(&export)]);
+    old_cluster.ios(&["import", path_str(&export)]);
     let file = back_up(&old_cluster, &[]);
     let mut new_cluster = unformatted_cluster(1);
-    let (_, stderr, exit_code) = restore(&new_cluster, 0, &file, &[]);
+    let TextOutput { stderr, code: exit_code, .. } = restore(&new_cluster, 0, &file, &[]);
     assert!(exit_code == 0 && stderr.contains("warning: the clock of this machine"), "{stderr}");
     new_cluster.start_member(0);
     new_cluster.leader();
@@ -199,18 +194,18 @@ fn keys_with_leases_are_restored_under_new_lease_ids_unless_they_are_dropped() {
     old_cluster.ios(&["put", "plain", "1"]);
     old_cluster.ios(&["put", "leased", "1", "--lease", &lease]);
     let file = back_up(&old_cluster, &[]);
-    assert!(old_cluster.ios(&["backup", "inspect", utf8(&file)]).contains("leases    1, with 1 keys"));
+    assert!(old_cluster.ios(&["backup", "inspect", path_str(&file)]).contains("leases    1, with 1 keys"));
 
-    let new_cluster = restored(1, &file, &[]);
+    let new_cluster = restore_cluster(1, &file, &[]);
     assert_eq!(new_cluster.ios(&["get", "leased"]), "1\n");
-    assert_ne!(ios(&new_cluster, &["lease", "revoke", &lease]).2, 0, "the old lease id must be invalid");
+    assert_ne!(ios(&new_cluster, &["lease", "revoke", &lease]).code, 0, "the old lease id must be invalid");
     let line: serde_json::Value = serde_json::from_str(new_cluster.ios(&["export"]).lines().nth(1).unwrap()).unwrap();
     assert_eq!((&line["key"], &line["ttl_ns"]), (&"leased".into(), &1_000_000_000_000_u64.into()));
     new_cluster.ios(&["lease", "revoke", line["lease"].as_str().unwrap()]);
     assert_eq!(new_cluster.ios(&["ls"]), "plain, 1\n");
 
-    assert_eq!(restored(1, &file, &["--drop-leases"]).ios(&["ls"]), "plain, 1\n");
-    let (_, stderr, _) = restore(&unformatted_cluster(1), 0, &file, &["--drop-leases"]);
+    assert_eq!(restore_cluster(1, &file, &["--drop-leases"]).ios(&["ls"]), "plain, 1\n");
+    let TextOutput { stderr, .. } = restore(&unformatted_cluster(1), 0, &file, &["--drop-leases"]);
     assert!(stderr.contains("1 leases with 1 keys are left out"), "{stderr}");
 }
 
@@ -226,7 +221,8 @@ fn a_corrupted_or_incomplete_file_is_rejected_wherever_the_corruption_is() {
     let corrupted_file = cluster.root.path().join("damaged.ios");
     let assert_rejected = |content: &[u8], reason: &str, case: &str| {
         fs::write(&corrupted_file, content).unwrap();
-        let (_, stderr, exit_code) = ios(&cluster, &["backup", "inspect", utf8(&corrupted_file)]);
+        let TextOutput { stderr, code: exit_code, .. } =
+            ios(&cluster, &["backup", "inspect", path_str(&corrupted_file)]);
         assert!(exit_code == 4 && stderr.contains(reason), "{case}: {stderr}");
     };
     // The first line of a backup is its header. The length includes the newline.
@@ -259,19 +255,19 @@ fn a_corrupted_or_incomplete_file_is_rejected_wherever_the_corruption_is() {
     }
     assert_rejected(&[&intact[..], b"\n"].concat(), "is damaged", "one byte more");
     assert_rejected(cluster.ios(&["export"]).as_bytes(), "with `ios import`", "an export");
-    let (_, stderr, exit_code) = ios(&cluster, &["import", utf8(&file)]);
+    let TextOutput { stderr, code: exit_code, .. } = ios(&cluster, &["import", path_str(&file)]);
     assert!(exit_code == 4 && stderr.contains("see `ios restore --help`"), "{stderr}");
 
     // Restoring a corrupted file creates no data directory.
     let new_cluster = unformatted_cluster(1);
     fs::write(&corrupted_file, &intact[..end - 1]).unwrap();
-    let (_, stderr, exit_code) = restore(&new_cluster, 0, &corrupted_file, &[]);
+    let TextOutput { stderr, code: exit_code, .. } = restore(&new_cluster, 0, &corrupted_file, &[]);
     assert!(
         exit_code == 4 && stderr.contains("is cut off: its end is missing") && !new_cluster.data(0).exists(),
         "{stderr}"
     );
     // A backup may overwrite only another backup.
-    let (_, stderr, exit_code) = ios(&cluster, &["backup", utf8(&cluster.config())]);
+    let TextOutput { stderr, code: exit_code, .. } = ios(&cluster, &["backup", path_str(&cluster.config())]);
     assert!(exit_code == 2 && stderr.contains("exists and is not a backup"), "{stderr}");
 }
 
@@ -288,14 +284,14 @@ fn members_with_different_initial_states_do_not_bootstrap() {
     // The last member is either restored from a different backup, or formatted with `ios init`.
     for is_restored in [true, false] {
         let mut new_cluster = unformatted_cluster(3);
-        assert_eq!([0, 1].map(|id| restore(&new_cluster, id, &first_backup, &[]).2), [0, 0]);
-        let (_, stderr, exit_code) = restore(&new_cluster, 0, &second_backup, &[]);
+        assert_eq!([0, 1].map(|id| restore(&new_cluster, id, &first_backup, &[]).code), [0, 0]);
+        let TextOutput { stderr, code: exit_code, .. } = restore(&new_cluster, 0, &second_backup, &[]);
         assert!(
             exit_code == 2 && stderr.contains("holds a member's data already, so nothing was restored"),
             "{stderr}"
         );
         if is_restored {
-            assert_eq!(restore(&new_cluster, 2, &second_backup, &[]).2, 0);
+            assert_eq!(restore(&new_cluster, 2, &second_backup, &[]).code, 0);
         } else {
             let init =
                 new_cluster.command(&["init", "--id", "2"]).arg("--data").arg(new_cluster.data(2)).output().unwrap();
@@ -309,7 +305,7 @@ fn members_with_different_initial_states_do_not_bootstrap() {
 
         // The mistake can be corrected, because the cluster has not bootstrapped.
         fs::remove_dir_all(new_cluster.data(2)).unwrap();
-        assert_eq!(restore(&new_cluster, 2, &first_backup, &[]).2, 0);
+        assert_eq!(restore(&new_cluster, 2, &first_backup, &[]).code, 0);
         (0..3).for_each(|id| new_cluster.start_member(id));
         new_cluster.leader();
         assert_eq!(new_cluster.ios(&["get", "a"]), "1\n");
@@ -327,7 +323,7 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
     cluster.kill(leader);
     let file = back_up(&cluster, &[]);
     let keys = |file: &Path| -> u64 {
-        let (text, stderr, _) = ios(&cluster, &["backup", "inspect", utf8(file), "--json"]);
+        let TextOutput { stdout: text, stderr, .. } = ios(&cluster, &["backup", "inspect", path_str(file), "--json"]);
         let summary: serde_json::Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{stderr}"));
         summary["keys"].as_u64().unwrap()
     };
@@ -338,7 +334,7 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
 
     // Kill the member that is sending the backup. The first line of the backup names that member.
     let file = cluster.root.path().join("other.ios");
-    let mut command = cluster.command(&["backup", utf8(&file), "--timeout", "20s"]);
+    let mut command = cluster.command(&["backup", path_str(&file), "--timeout", "20s"]);
     let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
     let partial_file = file.with_file_name(format!("other.ios.{}.part", backup.id()));
     let mut sender = None;
@@ -354,7 +350,7 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
         cluster.kill(sender as u8);
     }
     assert!(backup.wait().unwrap().success());
-    let (text, _, _) = ios(&cluster, &["backup", "inspect", utf8(&file), "--json"]);
+    let TextOutput { stdout: text, .. } = ios(&cluster, &["backup", "inspect", path_str(&file), "--json"]);
     assert!(text.contains("\"keys\":101"), "{text}");
     let names = fs::read_dir(cluster.root.path()).unwrap().map(|entry| entry.unwrap().file_name());
     assert!(names.into_iter().all(|name| !name.to_string_lossy().ends_with(".part")));
@@ -369,12 +365,12 @@ fn stale_backup_works_without_a_quorum() {
     cluster.kill(0);
     cluster.kill(1);
     let file = cluster.root.path().join("stale.ios");
-    let (_, stderr, exit_code) =
-        decode_output(cluster.command(&["backup", utf8(&file), "--timeout", "1s"]).output().unwrap());
+    let TextOutput { stderr, code: exit_code, .. } =
+        decode_output(cluster.command(&["backup", path_str(&file), "--timeout", "1s"]).output().unwrap());
     assert!(exit_code == 6 && stderr.contains("With --stale, a backup needs no quorum"), "{exit_code}: {stderr}");
     assert!(!file.exists());
-    cluster.ios(&["backup", utf8(&file), "--stale"]);
-    assert_eq!(restored(1, &file, &[]).ios(&["get", "a"]), "1\n");
+    cluster.ios(&["backup", path_str(&file), "--stale"]);
+    assert_eq!(restore_cluster(1, &file, &[]).ios(&["get", "a"]), "1\n");
 }
 
 #[test]
@@ -391,7 +387,7 @@ fn a_series_of_backups_keeps_the_newest_ones() {
         names
     };
     let file = dir.join("all.ios");
-    let mut command = cluster.command(&["backup", utf8(&file), "--every", "1s", "--keep", "2"]);
+    let mut command = cluster.command(&["backup", path_str(&file), "--every", "1s", "--keep", "2"]);
     let mut series = command.stdout(Stdio::null()).spawn().unwrap();
     eventually("there are two backups", || names().len() == 2);
     let first = names();
@@ -399,7 +395,7 @@ fn a_series_of_backups_keeps_the_newest_ones() {
     series.kill().unwrap();
     series.wait().unwrap();
     let last = names().pop().unwrap();
-    cluster.ios(&["backup", utf8(&file), "--keep", "1"]);
+    cluster.ios(&["backup", path_str(&file), "--keep", "1"]);
     assert!(names().len() == 1 && names()[0] >= last, "{:?}", names());
 }
 
@@ -429,7 +425,7 @@ fn a_corrupted_backup_does_not_count_as_kept() {
     assert!(exit_code == 0 && output.contains("is cut off"), "{output}");
 }
 
-fn names(directory: &Path) -> Vec<String> {
+fn file_names(directory: &Path) -> Vec<String> {
     fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
@@ -442,7 +438,8 @@ fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
     // A failure of `ios` must fail the script, even inside a pipeline. `sh` might lack `pipefail`, so a marker file
     // records the failure.
     let script = format!("IOS() {{ '{IOS}' \"$@\" || ! touch failed; }}; rm -f failed\n{line}\ntest ! -e failed");
-    let (output, stderr, exit_code) = decode_output(shell.args(["-ec", &script]).output().unwrap());
+    let TextOutput { stdout: output, stderr, code: exit_code } =
+        decode_output(shell.args(["-ec", &script]).output().unwrap());
     (output + &stderr, exit_code)
 }
 
@@ -457,7 +454,7 @@ fn a_backup_holds_no_deleted_value() {
     let (output, exit_code) = shell(&cluster, "IOS recover seal n0; IOS recover build n0 --to - > recovered");
     let recovered = cluster.root.path().join("recovered");
     assert!(exit_code == 0 && has_no_secret(&recovered), "{output}");
-    assert_eq!(restored(1, &recovered, &[]).ios(&["ls"]), "a, 1\n");
+    assert_eq!(restore_cluster(1, &recovered, &[]).ios(&["ls"]), "a, 1\n");
 }
 
 #[test]
@@ -494,7 +491,7 @@ fn backups_go_through_streams_and_links() {
         let (output, exit_code) = shell(&cluster, line);
         assert!(exit_code != 0 && output.contains(reason), "{line}: {output}");
     }
-    assert!(names(root).iter().all(|name| !name.starts_with('-') && !name.ends_with(".part")));
+    assert!(file_names(root).iter().all(|name| !name.starts_with('-') && !name.ends_with(".part")));
 }
 
 #[test]
@@ -506,9 +503,9 @@ fn interrupted_backup_leaves_no_partial_file() {
     let dir = cluster.root.path().join("backups");
     fs::create_dir(&dir).unwrap();
     let file = dir.join("all.ios");
-    let has_partial_file = || names(&dir).iter().any(|name| name.ends_with(".part"));
+    let has_partial_file = || file_names(&dir).iter().any(|name| name.ends_with(".part"));
     for signal in [Signal::TERM, Signal::KILL] {
-        let mut command = cluster.command(&["backup", utf8(&file), "--every", "1s"]);
+        let mut command = cluster.command(&["backup", path_str(&file), "--every", "1s"]);
         let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
         let send = |signal| kill_process(Pid::from_child(&backup), signal).unwrap();
         eventually("the command is paused in the middle of a backup", || {
@@ -521,12 +518,12 @@ fn interrupted_backup_leaves_no_partial_file() {
         send(signal);
         send(Signal::CONT);
         assert_eq!(backup.wait().unwrap().signal(), Some(signal.as_raw()));
-        assert!(signal == Signal::KILL || !has_partial_file(), "{:?}", names(&dir));
+        assert!(signal == Signal::KILL || !has_partial_file(), "{:?}", file_names(&dir));
     }
     fs::write(dir.join("all-20260101T000000Z.ios.1.part"), "left by a power failure").unwrap();
     fs::write(dir.join("film.1.part"), "written by another program").unwrap();
-    cluster.ios(&["backup", utf8(&file), "--keep", "1"]);
-    let remaining = names(&dir);
+    cluster.ios(&["backup", path_str(&file), "--keep", "1"]);
+    let remaining = file_names(&dir);
     assert!(remaining.len() == 2 && remaining.contains(&"film.1.part".to_owned()), "{remaining:?}");
 }
 
@@ -556,13 +553,14 @@ fn backup_page_commands_work() {
 
     let mut new_cluster = unformatted_cluster(3);
     fs::copy(new_cluster.config(), root.path().join("ios.toml")).unwrap();
-    let commands: Vec<&str> = lines(PAGE, "sh").into_iter().filter(|line| line.starts_with("ios ")).collect();
+    let commands: Vec<&str> =
+        code_block_lines(PAGE, "sh").into_iter().filter(|line| line.starts_with("ios ")).collect();
     let [periodic_backup, restore, _serve, ..] = commands[..] else {
         panic!("the page has unexpected commands: {commands:?}")
     };
     for id in 0..3 {
         let line =
-            restore.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", utf8(&new_cluster.data(id)));
+            restore.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", path_str(&new_cluster.data(id)));
         run(&new_cluster, &line);
         new_cluster.start_member(id);
     }
@@ -592,8 +590,8 @@ fn run_with_size_limit(command: &Command) -> Output {
 fn a_backup_beyond_the_file_size_limit_fails_and_leaves_no_file() {
     let cluster = cluster_with_large_value();
     let directory = tempfile::tempdir().unwrap();
-    let (_, stderr, exit_code) =
-        decode_output(run_with_size_limit(&cluster.command(&["backup", utf8(&directory.path().join("x"))])));
+    let TextOutput { stderr, code: exit_code, .. } =
+        decode_output(run_with_size_limit(&cluster.command(&["backup", path_str(&directory.path().join("x"))])));
     assert!(exit_code == 1 && stderr.contains("File too large"), "{exit_code}: {stderr}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
@@ -606,7 +604,8 @@ fn a_backup_is_not_written_to_a_terminal_that_is_named_by_its_path() {
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();
-    let (_, stderr, exit_code) = ios(&cluster, &["backup", ptsname(&terminal, Vec::new()).unwrap().to_str().unwrap()]);
+    let TextOutput { stderr, code: exit_code, .. } =
+        ios(&cluster, &["backup", ptsname(&terminal, Vec::new()).unwrap().to_str().unwrap()]);
     assert!(exit_code == 2 && stderr.contains("is a terminal"), "{exit_code}: {stderr}");
     cluster.ios(&["backup", "/dev/null"]);
 }
@@ -634,7 +633,7 @@ fn waiting_lock_leader_and_register_commands_exit_when_their_cluster_is_replaced
     (0..3).for_each(|id| cluster.kill(id));
     for id in 0..3 {
         fs::remove_dir_all(cluster.data(id)).unwrap();
-        assert_eq!(restore(&cluster, id, &file, &[]).2, 0);
+        assert_eq!(restore(&cluster, id, &file, &[]).code, 0);
         cluster.start_member(id);
     }
     for running in &mut waiting {
@@ -650,15 +649,22 @@ fn member_suggests_repeating_an_interrupted_restore() {
     let mut new_cluster = unformatted_cluster(1);
     let file = back_up(&old_cluster, &[]);
     let data = new_cluster.data(0);
-    let interrupted =
-        run_with_size_limit(&new_cluster.command(&["restore", utf8(&file), "--id", "0", "--data", utf8(&data)]));
+    let interrupted = run_with_size_limit(&new_cluster.command(&[
+        "restore",
+        path_str(&file),
+        "--id",
+        "0",
+        "--data",
+        path_str(&data),
+    ]));
     assert!(!interrupted.status.success());
-    let (_, stderr, exit_code) = ios(&new_cluster, &["serve", "--id", "0", "--data", utf8(&data)]);
+    let TextOutput { stderr, code: exit_code, .. } =
+        ios(&new_cluster, &["serve", "--id", "0", "--data", path_str(&data)]);
     assert!(
         exit_code == 2 && stderr.contains("`ios restore` again") && !stderr.contains("--init"),
         "{exit_code}: {stderr}"
     );
-    assert_eq!(restore(&new_cluster, 0, &file, &[]).2, 0);
+    assert_eq!(restore(&new_cluster, 0, &file, &[]).code, 0);
     new_cluster.start_member(0);
     assert_eq!(new_cluster.ios(&["get", "large"]), old_cluster.ios(&["get", "large"]));
 }
@@ -673,14 +679,14 @@ fn stale_backup_after_a_crash_contains_the_last_write_of_an_idle_cluster() {
     (0..3).for_each(|id| cluster.kill(id));
     cluster.start_member(survivor);
     eventually("the survivor has the write", || cluster.status(survivor).is_some_and(|status| status.revision.0 == 2));
-    assert_eq!(restored(1, &back_up(&cluster, &["--stale"]), &[]).ios(&["get", "a"]), "1\n");
+    assert_eq!(restore_cluster(1, &back_up(&cluster, &["--stale"]), &[]).ios(&["get", "a"]), "1\n");
 }
 
 #[test]
 fn the_backup_of_an_empty_cluster_is_restored() {
     let old_cluster = Cluster::start(3, "");
     old_cluster.leader();
-    let new_cluster = restored(1, &back_up(&old_cluster, &[]), &[]);
+    let new_cluster = restore_cluster(1, &back_up(&old_cluster, &[]), &[]);
     new_cluster.ios(&["put", "a", "1"]);
     assert_eq!(new_cluster.ios(&["count"]), "1\n");
 }

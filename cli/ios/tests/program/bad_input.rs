@@ -4,7 +4,7 @@ use crate::fixture::{Cluster, IOS, clean_environment, eventually, unique_loopbac
 use iosdb_core::{
     ClusterId, NodeId,
     message::{Admin, Body, ClientRequest, ClientResponse, ClusterInfo, PeerMessage},
-    wire::{Encoder, FrameReader, Framed, SmallPayloads},
+    wire::{Encoder, FrameReader, Framed, PayloadArena},
 };
 use std::{
     collections::BTreeMap,
@@ -175,7 +175,7 @@ fn an_unreadable_data_directory_is_rejected() {
         assert_command_rejected(&mut serve(), 2, &["cannot read data directory", "permission"]);
     }
     fs::set_permissions(cluster.data(0), fs::Permissions::from_mode(0o755)).unwrap();
-    fs::write(cluster.disk(0).join("identity"), [0x5a; 100]).unwrap();
+    fs::write(cluster.files_directory(0).join("identity"), [0x5a; 100]).unwrap();
     assert_command_rejected(&mut serve(), 10, &["identity"]);
 }
 
@@ -234,7 +234,7 @@ fn respond_to_members_only(listener: &TcpListener, addresses: &[&str]) -> usize 
         let mut scratch = [0; 4096];
         while let Ok(read @ 1..) = socket.read(&mut scratch) {
             let mut bytes = &scratch[..read];
-            while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
+            while let Some(request) = reader.read(&mut bytes, &mut PayloadArena::default()).unwrap() {
                 let ClientRequest { tag, body: Body::Members, .. } = request else {
                     other_requests += 1;
                     continue;
@@ -270,7 +270,7 @@ fn transfer_without_a_response_is_not_retried() {
         let mut reader = FrameReader::<ClientRequest>::default();
         socket.read_to_end(&mut sent).unwrap();
         let mut bytes = &sent[..];
-        while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
+        while let Some(request) = reader.read(&mut bytes, &mut PayloadArena::default()).unwrap() {
             assert_eq!(request.body, Body::Members, "the other member must get no command");
         }
     }
@@ -289,19 +289,19 @@ fn garbage_on_the_peer_or_client_port_closes_only_the_connection_that_sent_it() 
     let noise: Vec<u8> = (0..100_000u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 11) as u8).collect();
     for id in 0..3 {
         for address in [cluster.peer_address(id), cluster.client_address(id)] {
-            assert_closes(address, &noise);
-            assert_closes(address, &noise[1..]);
-            assert_closes(
+            assert_connection_closes(address, &noise);
+            assert_connection_closes(address, &noise[1..]);
+            assert_connection_closes(
                 address,
                 &oversized_frame(&PeerMessage::PreVote {
                     view: iosdb_core::View::ZERO,
                     commit_index: Default::default(),
                 }),
             );
-            assert_closes(address, &oversized_frame(&ClientRequest::new(1, Admin::Status)));
-            assert_closes(address, &[0xb5; 64]);
+            assert_connection_closes(address, &oversized_frame(&ClientRequest::new(1, Admin::Status)));
+            assert_connection_closes(address, &[0xb5; 64]);
         }
-        assert_closes(cluster.peer_address(id), b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n");
+        assert_connection_closes(cluster.peer_address(id), b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n");
     }
     // An incomplete frame must not block other clients.
     let mut stalled = TcpStream::connect(cluster.client_address(0)).unwrap();
@@ -330,7 +330,7 @@ fn oversized_frame<M: Framed>(message: &M) -> Vec<u8> {
     frame
 }
 
-fn assert_closes(address: SocketAddr, bytes: &[u8]) {
+fn assert_connection_closes(address: SocketAddr, bytes: &[u8]) {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     // The member might close the connection before everything is written.

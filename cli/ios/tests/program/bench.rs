@@ -11,7 +11,7 @@ use std::{
 };
 
 /// The JSON result of a short `ios bench run`.
-fn measure(cluster: &Cluster, arguments: &[&str]) -> Value {
+fn run_bench(cluster: &Cluster, arguments: &[&str]) -> Value {
     let mut command = cluster.command(&["bench", "run", "-o", "json", "--warm-up", "100ms", "--timeout", "20s"]);
     let output = command.args(arguments).current_dir(cluster.root.path()).output().unwrap();
     assert_success(&output);
@@ -25,7 +25,7 @@ fn one_member_cluster() -> Cluster {
 }
 
 /// The number of successful operations of a kind, `put` or `get`.
-fn count(run: &Value, kind: &str) -> u64 {
+fn success_count(run: &Value, kind: &str) -> u64 {
     let kinds = run["latency"].as_array().unwrap();
     kinds.iter().find(|row| row["name"] == kind).unwrap()["count"].as_u64().unwrap()
 }
@@ -45,8 +45,12 @@ fn request_count_key_count_and_sizes_match_the_options() {
     let cluster = one_member_cluster();
     let sizes = ["--keys", "7", "--key-size", "9", "--value-size", "5"];
     let run =
-        measure(&cluster, &[&["--requests", "300", "--clients", "40", "--connections", "2"][..], &sizes].concat());
-    assert_eq!((run["done"].as_u64(), count(&run, "put"), count(&run, "get")), (Some(300), 300, 0), "{run}");
+        run_bench(&cluster, &[&["--requests", "300", "--clients", "40", "--connections", "2"][..], &sizes].concat());
+    assert_eq!(
+        (run["done"].as_u64(), success_count(&run, "put"), success_count(&run, "get")),
+        (Some(300), 300, 0),
+        "{run}"
+    );
     assert_eq!((run["clients"].as_u64(), run["sessions"].as_u64(), run["connections"].as_u64()), {
         (Some(40), Some(2), Some(2))
     });
@@ -62,7 +66,7 @@ fn request_count_key_count_and_sizes_match_the_options() {
 #[test]
 fn watches_and_leases_run_alongside_the_load() {
     let cluster = one_member_cluster();
-    let run = measure(&cluster, &["--seconds", "1", "--watches", "30", "--watched-writes", "50", "--leases", "40"]);
+    let run = run_bench(&cluster, &["--seconds", "1", "--watches", "30", "--watched-writes", "50", "--leases", "40"]);
     // The JSON field `beside` has the results of the watches and leases that ran alongside the load.
     let background = &run["beside"];
     let events = background["events_after_answer"]["count"].as_u64().unwrap();
@@ -78,25 +82,29 @@ fn read_ratio_and_read_mode_match_the_options() {
     cluster.leader();
     let mixed = ["--requests", "1000", "--reads", "50", "--keys", "10"];
     for mode in ["leader", "stale"] {
-        let run = measure(&cluster, &[&mixed[..], &["--read", mode]].concat());
-        let gets = count(&run, "get");
-        let puts = count(&run, "put");
+        let run = run_bench(&cluster, &[&mixed[..], &["--read", mode]].concat());
+        let gets = success_count(&run, "get");
+        let puts = success_count(&run, "put");
         assert!((400..600).contains(&gets) && gets + puts == 1000, "{run}");
     }
     // The member is configured to reject participant reads, so rejections prove that the benchmark sends the read mode.
     // Rejected reads do not count as throughput.
-    let run = measure(&cluster, &[&mixed[..], &["--read", "participant"]].concat());
+    let run = run_bench(&cluster, &[&mixed[..], &["--read", "participant"]].concat());
     let rejected = run["not_done"].as_u64().unwrap();
     let done = run["done"].as_u64().unwrap();
     assert!(rejected > 400 && rejected + done == 1000 && run["unknown"] == 0, "{run}");
-    assert_eq!((count(&run, "get"), run["done_in_window"].as_u64().unwrap() <= 1000 - rejected), (0, true), "{run}");
+    assert_eq!(
+        (success_count(&run, "get"), run["done_in_window"].as_u64().unwrap() <= 1000 - rejected),
+        (0, true),
+        "{run}"
+    );
     assert!(run["not_done_last"].as_str().unwrap().contains("participant_read"), "{run}");
 }
 
 #[test]
 fn closed_loop_honours_interval_and_duration() {
     let cluster = one_member_cluster();
-    let run = measure(&cluster, &["--seconds", "1", "--clients", "10", "--interval", "100"]);
+    let run = run_bench(&cluster, &["--seconds", "1", "--clients", "10", "--interval", "100"]);
     let done = run["done"].as_u64().unwrap();
     assert!((1..=100).contains(&done), "ten clients each send at most ten requests a second: {run}");
     assert_eq!((run["window_ns"].as_u64(), run["rate"].is_null()), (Some(1_000_000_000), true));
@@ -105,13 +113,13 @@ fn closed_loop_honours_interval_and_duration() {
 #[test]
 fn an_open_loop_keeps_its_rate_and_counts_requests_that_never_began() {
     let cluster = one_member_cluster();
-    let run = measure(&cluster, &["--seconds", "1", "--clients", "50", "--rate", "200"]);
+    let run = run_bench(&cluster, &["--seconds", "1", "--clients", "50", "--rate", "200"]);
     let done = run["done"].as_u64().unwrap();
     let behind = run["behind"].as_u64().unwrap();
     assert_eq!(done + behind, 200, "{run}");
     // One client cannot make a million requests a second. `behind` counts the requests that were never sent. The
     // latency of a request that was sent late includes the delay.
-    let run = measure(&cluster, &["--seconds", "1", "--clients", "1", "--rate", "1000000"]);
+    let run = run_bench(&cluster, &["--seconds", "1", "--clients", "1", "--rate", "1000000"]);
     let done = run["done"].as_u64().unwrap();
     let behind = run["behind"].as_u64().unwrap();
     assert!(behind > 500_000 && done + behind == 1_000_000, "{run}");
@@ -134,7 +142,7 @@ fn unknown_outcomes_are_counted_separately() {
     let run: Value = serde_json::from_slice(&output.stdout).unwrap();
     let number = |name: &str| run[name].as_u64().unwrap();
     assert!(number("unknown") > 0 && number("done") > 50, "some writes were in flight: {run}");
-    assert_eq!(number("done"), count(&run, "put"), "only successful requests have a latency: {run}");
+    assert_eq!(number("done"), success_count(&run, "put"), "only successful requests have a latency: {run}");
     assert!(run["unknown_last"].as_str().unwrap().contains("no answer came in time"), "{run}");
 }
 
@@ -144,7 +152,7 @@ fn csv_files_have_the_columns_of_the_go_prototype_and_each_run_appends() {
     let directory = cluster.root.path().join("results");
     let table = |name: &str| read_lines(&directory.join(name));
     for runs in 1..=2 {
-        measure(&cluster, &["--requests", "50", "--clients", "5", "--reads", "20", "--csv", "results"]);
+        run_bench(&cluster, &["--requests", "50", "--clients", "5", "--reads", "20", "--csv", "results"]);
         let latency = table("latency.csv");
         let results = table("results.csv");
         assert_eq!((latency.len(), results.len()), (50 * runs, 1 + runs));
@@ -170,12 +178,12 @@ fn a_workload_file_sets_the_options_and_flags_override_it() {
     let cluster = one_member_cluster();
     let file = "[config]\nreads = 0\ninterval = 0\nkeys = 3\nkeySize = 7\nvalueSize = 4\nrequests = 60\n";
     fs::write(cluster.root.path().join("workload.conf"), file).unwrap();
-    let run = measure(&cluster, &["--workload", "workload.conf"]);
-    assert_eq!((count(&run, "put"), count(&run, "get")), (60, 0));
+    let run = run_bench(&cluster, &["--workload", "workload.conf"]);
+    assert_eq!((success_count(&run, "put"), success_count(&run, "get")), (60, 0));
     assert_eq!(cluster.ios(&["count"]), "3\n");
     assert!(cluster.ios(&["ls", "bench/0"]).lines().all(|line| line.len() == 7 + 2 + 4));
-    let run = measure(&cluster, &["--workload", "workload.conf", "--reads", "100", "--requests", "20"]);
-    assert_eq!((count(&run, "put"), count(&run, "get")), (0, 20));
+    let run = run_bench(&cluster, &["--workload", "workload.conf", "--reads", "100", "--requests", "20"]);
+    assert_eq!((success_count(&run, "put"), success_count(&run, "get")), (0, 20));
 
     fs::write(cluster.root.path().join("workload.conf"), "[config]\nkeySise = 7\n").unwrap();
     let command = cluster.command(&["bench", "run", "--workload", "workload.conf"]);

@@ -4,8 +4,8 @@
 //! a process that this command starts, or the command itself.
 
 use crate::{
-    fixture::{Cluster, IOS, assert_success, clean_environment, eventually, setsid},
-    locking::{RunningCommand, command, one_member, outcome, wait_for_lines},
+    fixture::{Cluster, IOS, assert_success, clean_environment, eventually, setsid_path},
+    locking::{RunningCommand, command, exit_code_and_stderr, start_one_member, wait_for_lines},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -44,8 +44,8 @@ fn child_of(parent: Pid) -> Pid {
 
 /// Injects `fault` while a lock is held. Checks that the holder's jobs have all exited before the next holder starts.
 fn assert_no_job_survives(fault: impl FnOnce(&mut Cluster, &RunningCommand)) -> (Cluster, RunningCommand) {
-    let (mut cluster, _) = one_member();
-    let script = format!("setsid='{}'; {START_ESCAPING_JOBS}; until [ -e end ]; do sleep 0.02; done", setsid());
+    let (mut cluster, _) = start_one_member();
+    let script = format!("setsid='{}'; {START_ESCAPING_JOBS}; until [ -e end ]; do sleep 0.02; done", setsid_path());
     let holder = RunningCommand::start(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", &script]);
     wait_for_pids(&cluster, 4);
     let check = "for pid in $(cat pids); do kill -9 $pid && exit 1; done; exit 0";
@@ -95,9 +95,11 @@ fn descendants_are_killed_when_the_guard_is_killed() {
 
 #[test]
 fn command_is_killed_when_holder_and_guard_are_killed_together() {
-    let (cluster, _) = one_member();
-    let holder =
-        RunningCommand::start(&cluster, &["lock", "job", "--", setsid(), "sh", "-c", "echo $$ > pids; exec sleep 60"]);
+    let (cluster, _) = start_one_member();
+    let holder = RunningCommand::start(
+        &cluster,
+        &["lock", "job", "--", setsid_path(), "sh", "-c", "echo $$ > pids; exec sleep 60"],
+    );
     let job = wait_for_pids(&cluster, 1)[0];
     holder.signal(Signal::STOP);
     kill_process(child_of(holder.pid()), Signal::KILL).unwrap();
@@ -107,7 +109,7 @@ fn command_is_killed_when_holder_and_guard_are_killed_together() {
 
 #[test]
 fn holder_that_cannot_refresh_its_lock_sends_sigterm_and_fails() {
-    let (mut cluster, _) = one_member();
+    let (mut cluster, _) = start_one_member();
     let script = "trap 'echo > terminated; exit 0' TERM; echo > held; sleep 60 & wait";
     let mut holder = RunningCommand::start(
         &cluster,
@@ -121,7 +123,7 @@ fn holder_that_cannot_refresh_its_lock_sends_sigterm_and_fails() {
 
 #[test]
 fn holder_keeps_the_lock_and_reports_a_process_that_it_cannot_kill() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     // With this library preloaded, `kill` fails as it would for a process started by `sudo`.
     let source = "#include <errno.h>\nint kill(int pid, int signal) { errno = EPERM; return -1; }";
     fs::write(cluster.root.path().join("refuse.c"), source).unwrap();
@@ -133,7 +135,7 @@ fn holder_keeps_the_lock_and_reports_a_process_that_it_cannot_kill() {
         RunningCommand::spawn(lock.env("LD_PRELOAD", cluster.root.path().join("refuse.so")).stdout(Stdio::null()));
     let job = wait_for_pids(&cluster, 1)[0];
     holder.wait_for_notice(&format!("keeping the lock, because this still runs after SIGKILL: sleep (pid {job})"));
-    assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 9);
+    assert_eq!(exit_code_and_stderr(&cluster, &["lock", "job", "--try", "--", "true"]).0, 9);
     cluster.ios(&["delete", "--prefix", "job/"]);
     assert_eq!(holder.exit_code(), Some(13));
     kill_process(job, Signal::KILL).unwrap();
@@ -155,7 +157,7 @@ fn unrunnable_command_fails_before_waiting_for_the_lock() {
         ("/", 126, "not a regular file"),
     ] {
         for arguments in [["elect", "a", "b"], ["register", "a", "b"]] {
-            let (actual_code, error) = outcome(&cluster, &[&arguments[..], &["--", program]].concat());
+            let (actual_code, error) = exit_code_and_stderr(&cluster, &[&arguments[..], &["--", program]].concat());
             assert!(actual_code == code && error.contains(reason), "{program}: {actual_code}: {error}");
         }
     }
@@ -163,7 +165,7 @@ fn unrunnable_command_fails_before_waiting_for_the_lock() {
 
 #[test]
 fn a_waiting_ios_lock_runs_its_command_after_its_executable_and_working_directory_were_replaced() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
     let binary = cluster.root.path().join("ios");
@@ -192,7 +194,7 @@ fn copy_binary(destination: &Path) {
 
 #[test]
 fn watch_stops_its_command_but_not_a_daemon_from_an_earlier_run() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     for signal in [Signal::TERM, Signal::KILL] {
         let _ = fs::remove_file(cluster.root.path().join("pids"));
         let script = "timeout 60 sh -c 'echo $$ >> pids; exec sleep 60' & [ $IOS_EVENT = start ] || wait";
@@ -210,7 +212,7 @@ fn watch_stops_its_command_but_not_a_daemon_from_an_earlier_run() {
 
 #[test]
 fn command_is_killed_when_its_interactive_client_is_killed() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     fs::write(cluster.root.path().join("job"), "echo $$ > pids; exec sleep 60").unwrap();
     let mut client = RunningCommand::spawn(command(&cluster, &["repl"]).stdin(Stdio::piped()).stdout(Stdio::null()));
     client.0.stdin.as_ref().unwrap().write_all(b"lock job -- sh job\n").unwrap();
@@ -222,7 +224,7 @@ fn command_is_killed_when_its_interactive_client_is_killed() {
 
 #[test]
 fn a_command_gets_the_standard_input_and_no_descriptor_of_the_guard() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let script = "cat; ls /proc/$$/fd";
     let run = |command: &mut Command| command.stdin(fs::File::open(cluster.config()).unwrap()).output().unwrap().stdout;
     let guarded = run(&mut command(&cluster, &["lock", "job", "--", "sh", "-c", script]));
@@ -231,8 +233,8 @@ fn a_command_gets_the_standard_input_and_no_descriptor_of_the_guard() {
 
 #[test]
 fn output_filter_can_finish_after_the_command_has_exited() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let script = "mkfifo pipe; (read line; sleep 0.1; echo $line > log) < pipe & exec > pipe; echo last";
-    assert_eq!(outcome(&cluster, &["lock", "job", "--", "sh", "-c", script]), (0, String::new()));
+    assert_eq!(exit_code_and_stderr(&cluster, &["lock", "job", "--", "sh", "-c", script]), (0, String::new()));
     assert_eq!(fs::read_to_string(cluster.root.path().join("log")).unwrap(), "last\n");
 }

@@ -49,7 +49,7 @@ fn assert_serves_all_protocols(address: SocketAddr) {
     assert!(get(address, "/metrics").1.contains("\nios_has_leader 1\n"));
     for line in ["GET /keys/a", "POST /v3/kv/range"] {
         assert_eq!(
-            send_request(address, line, "Origin: http://evil.example\r\n", b"").0,
+            send_request(address, line, "Origin: http://evil.example\r\n", b"").status,
             403,
             "{line} from another origin"
         );

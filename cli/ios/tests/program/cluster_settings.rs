@@ -4,7 +4,7 @@ use crate::{
     bad_input::assert_command_rejected,
     fixture::{
         Cluster,
-        doctor::{SLOW_ELECTIONS, diagnostics, doctor},
+        doctor::{SLOW_ELECTIONS, doctor_diagnostics, doctor_report},
         eventually,
         http::get,
     },
@@ -13,7 +13,7 @@ use iosdb_client::{Edit, Operator, driver::send_request};
 use iosdb_core::{
     Addresses, Epoch, Nanos, NodeId,
     message::{Admin, Body, ClientRequest, ClientResponse},
-    wire::{FrameReader, SmallPayloads},
+    wire::{FrameReader, PayloadArena},
 };
 use rustix::process::Signal;
 use std::{
@@ -95,11 +95,11 @@ fn stale_identity_file_prevents_the_start() {
     let leader = cluster.leader();
     let data = cluster.data(leader);
     let id = leader.to_string();
-    let old_identity = fs::read(cluster.disk(leader).join("identity")).unwrap();
+    let old_identity = fs::read(cluster.files_directory(leader).join("identity")).unwrap();
     cluster.ios(&["cluster", "set", "window=8"]);
     cluster.ios(&["put", "a", "2"]);
     cluster.kill(leader);
-    fs::write(cluster.disk(leader).join("identity"), old_identity).unwrap();
+    fs::write(cluster.files_directory(leader).join("identity"), old_identity).unwrap();
     let data = data.to_str().unwrap();
     let assert_rejected = |arguments: &[&str]| {
         let output = cluster.command(arguments).output().unwrap();
@@ -124,7 +124,7 @@ fn run_proxy_that_drops_first_change(listener: &TcpListener, member: SocketAddr)
         let mut scratch = [0; 4096];
         'connection: while let Ok(read @ 1..) = client.read(&mut scratch) {
             let mut bytes = &scratch[..read];
-            while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
+            while let Some(request) = reader.read(&mut bytes, &mut PayloadArena::default()).unwrap() {
                 if matches!(request.body, Body::Admin(Admin::ChangeMembers { .. })) && !has_dropped_change {
                     has_dropped_change = true;
                     break 'connection;
@@ -173,8 +173,9 @@ fn reducing_fault_tolerance_needs_force_and_is_reported() {
             report["failures_survived"] == failures && page.contains(&metric)
         });
     };
-    let doctor_reports_no_tolerance =
-        |cluster: &Cluster| diagnostics(cluster).iter().any(|(_, problem)| problem.contains("survives no failure"));
+    let doctor_reports_no_tolerance = |cluster: &Cluster| {
+        doctor_diagnostics(cluster).iter().any(|(_, problem)| problem.contains("survives no failure"))
+    };
     assert_failures_survived(&cluster, 1);
     eventually("round trips are measured", || cluster.ios(&["quorum"]).matches(" ms at n").count() == 3);
     for quorum in ["quorum=all-in", "quorum=one-in"] {
@@ -186,7 +187,9 @@ fn reducing_fault_tolerance_needs_force_and_is_reported() {
     cluster.ios(&["member", "set", "n2=voter"]);
     // Changing the zone labels needs no `--force`, because it only describes where the machines already are.
     cluster.ios(&["member", "set", "n0", "n1", "--zone", "west"]);
-    eventually("doctor has a note", || doctor(&cluster).contains("note     the loss of west would stop the cluster"));
+    eventually("doctor has a note", || {
+        doctor_report(&cluster).contains("note     the loss of west would stop the cluster")
+    });
     assert!(!doctor_reports_no_tolerance(&cluster));
     cluster.ios(&["cluster", "set", "quorum=all-in", "--force"]);
     assert_failures_survived(&cluster, 0);
@@ -198,7 +201,7 @@ fn reducing_fault_tolerance_needs_force_and_is_reported() {
     cluster.kill(follower);
     assert_failures_survived(&cluster, 0);
     assert!(cluster.ios(&["quorum"]).contains(&format!("n{follower} counts as lost: it does not answer")));
-    assert!(doctor(&cluster).contains("note     the cluster survives no further failure"));
+    assert!(doctor_report(&cluster).contains("note     the cluster survives no further failure"));
     let removal_output = cluster.command(&["member", "remove", &follower.to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&removal_output.stderr).contains("will survive no failure"), "{removal_output:?}");
 }

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-fn config(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
+fn run_config(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
     let mut command = Command::new(IOS);
     clean_environment(&mut command);
     command.arg("config").args(arguments).envs(variables.iter().copied()).output().unwrap()
@@ -20,7 +20,7 @@ fn stdout_of(output: &Output) -> String {
 #[test]
 fn every_preset_starts_a_working_cluster() {
     for preset in ["simple", "delegated", "fpaxos"] {
-        let example = stdout_of(&config(&["example", "--preset", preset], &[]));
+        let example = stdout_of(&run_config(&["example", "--preset", preset], &[]));
         // Only the settings before the example's first `[[member]]` are used. `Cluster` adds members with this test's
         // addresses.
         let settings = example.split_once("[[member]]").unwrap().0;
@@ -36,29 +36,29 @@ fn settings_are_shown_with_their_source_and_errors_with_their_position() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ios.toml");
     let file = path.to_str().unwrap();
-    std::fs::write(&path, config(&["example", "-n", "1"], &[]).stdout).unwrap();
+    std::fs::write(&path, run_config(&["example", "-n", "1"], &[]).stdout).unwrap();
     assert_eq!(
-        stdout_of(&config(&["check", file], &[])),
+        stdout_of(&run_config(&["check", file], &[])),
         format!("{file}: 1 member, quorum majority, window 64: nothing is wrong\n")
     );
     // Empty variables count as unset.
-    let check_result: serde_json::Value = serde_json::from_str(&stdout_of(&config(
+    let check_result: serde_json::Value = serde_json::from_str(&stdout_of(&run_config(
         &["check", file, "--json"],
         &[("IOS_ENDPOINTS", ""), ("IOS_OUTPUT", "")],
     )))
     .unwrap();
     assert_eq!(check_result, serde_json::json!({"file": file, "members": 1, "warnings": [], "advanced": []}));
-    let shown_settings = stdout_of(&config(&["show", file, "--origin"], &[("IOS_JOURNAL_SEAL", "eager")]));
+    let shown_settings = stdout_of(&run_config(&["show", file, "--origin"], &[("IOS_JOURNAL_SEAL", "eager")]));
     let eager_seal_line = format!("{:<40} # advanced; IOS_JOURNAL_SEAL", "seal = \"eager\"");
     for line in [&eager_seal_line, &format!("# {file}:4"), "# default"] {
         assert!(shown_settings.contains(line), "{line} is not in {shown_settings}");
     }
-    let json = config(&["show", file, "-o", "json"], &[("IOS_NODE_QUEUE_MAX", "77")]);
+    let json = run_config(&["show", file, "-o", "json"], &[("IOS_NODE_QUEUE_MAX", "77")]);
     let settings: serde_json::Value = serde_json::from_str(&stdout_of(&json)).unwrap();
     let queue = settings.as_array().unwrap().iter().find(|setting| setting["key"] == "queue_max").unwrap();
     assert_eq!((&queue["value"], &queue["origin"]), (&77.into(), &"IOS_NODE_QUEUE_MAX".into()));
 
-    let failed_check = config(&["check", file], &[("IOS_CLUSTER_QUORUM", "fixed:2")]);
+    let failed_check = run_config(&["check", file], &[("IOS_CLUSTER_QUORUM", "fixed:2")]);
     assert_eq!(failed_check.status.code(), Some(2));
     let stderr = String::from_utf8(failed_check.stderr).unwrap();
     assert!(stderr.contains("fixed:2") && failed_check.stdout.is_empty(), "{stderr}");
@@ -104,15 +104,15 @@ fn converting_never_overwrites_a_file() {
     let [source, target] =
         ["server.conf", "ios.toml"].map(|name| directory.path().join(name).to_str().unwrap().to_owned());
     std::fs::write(&source, prototype_config(&[Ipv4Addr::LOCALHOST])).unwrap();
-    assert_success(&config(&["convert", &source, &target], &[("IOS_NODE_MAX_BATCH", "7")]));
-    assert!(stdout_of(&config(&["show", &target], &[])).contains(&format!("\n{:<40} # advanced\n", "window = 9")));
-    assert_eq!(std::fs::read_to_string(&target).unwrap(), stdout_of(&config(&["convert", &source], &[])));
+    assert_success(&run_config(&["convert", &source, &target], &[("IOS_NODE_MAX_BATCH", "7")]));
+    assert!(stdout_of(&run_config(&["show", &target], &[])).contains(&format!("\n{:<40} # advanced\n", "window = 9")));
+    assert_eq!(std::fs::read_to_string(&target).unwrap(), stdout_of(&run_config(&["convert", &source], &[])));
 
-    let second_conversion = config(&["convert", &source, &target], &[]);
+    let second_conversion = run_config(&["convert", &source, &target], &[]);
     assert_eq!(second_conversion.status.code(), Some(1), "{}", String::from_utf8_lossy(&second_conversion.stderr));
-    assert_eq!(config(&["convert", &target], &[]).status.code(), Some(2), "the file is already converted");
+    assert_eq!(run_config(&["convert", &target], &[]).status.code(), Some(2), "the file is already converted");
     std::fs::write(&source, "[servers]\naddress = 127.0.0.1:1:2\n[unsafe]\nPersistenceMode = sync\n").unwrap();
-    let failed_conversion = config(&["convert", &source], &[]);
+    let failed_conversion = run_config(&["convert", &source], &[]);
     assert_eq!((failed_conversion.status.code(), failed_conversion.stdout.len()), (Some(2), 0));
     assert!(
         String::from_utf8_lossy(&failed_conversion.stderr)
@@ -124,7 +124,7 @@ fn converting_never_overwrites_a_file() {
 fn converting_reports_dropped_settings() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "[servers]\naddress = 127.0.0.1:1:2\n[unsafe]\nPersistenceMode = direct\n").unwrap();
-    let output = config(&["convert", file.path().to_str().unwrap()], &[]);
+    let output = run_config(&["convert", file.path().to_str().unwrap()], &[]);
     assert_success(&output);
     assert!(String::from_utf8_lossy(&output.stderr).contains("PersistenceMode in line 4 is dropped"), "{output:?}");
 }

@@ -3,7 +3,7 @@
 
 use crate::{
     conditions::assert_not_ready,
-    fixture::{Cluster, IOS, Process, code_and_text, eventually, http::serves_no_data},
+    fixture::{Cluster, IOS, Process, eventually, exit_code_and_output, http::serves_no_data},
 };
 use iosdb_client::driver::query_status;
 use iosdb_core::{Nanos, message::ReportedRole};
@@ -13,9 +13,9 @@ use std::{fs, path::PathBuf, process::Command};
 
 /// Runs `ios` with the arguments in `line`, and asserts its exit code and that its output contains `expected_text`.
 #[track_caller]
-pub fn expect(cluster: &Cluster, line: &str, expected_code: i32, expected_text: &str) {
+pub fn assert_exit_and_output(cluster: &Cluster, line: &str, expected_code: i32, expected_text: &str) {
     let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
-    let (code, text) = code_and_text(command.current_dir(cluster.root.path()));
+    let (code, text) = exit_code_and_output(command.current_dir(cluster.root.path()));
     assert!(code == expected_code && text.contains(expected_text), "{line}: {code}: {text}");
 }
 
@@ -87,12 +87,12 @@ fn an_old_copy_is_rejected_by_a_peer_that_has_restarted() {
     cluster.await_log(2, "an old copy");
     cluster.start_member(0);
     assert_eq!(cluster.ios(&["get", "a"]), "2\n");
-    expect(&cluster, "doctor", 8, "an old copy or a clone");
+    assert_exit_and_output(&cluster, "doctor", 8, "an old copy or a clone");
     assert!(serves_no_data(cluster.http_address(2)));
-    expect(&cluster, "recover resume n2", 4, "cannot resume");
+    assert_exit_and_output(&cluster, "recover resume n2", 4, "cannot resume");
     cluster.kill(2);
-    expect(&cluster, "recover build n2 --to copy.ios", 4, "--accept-loss");
-    expect(&cluster, "recover build n2 --to copy.ios --accept-loss", 0, "may be missing");
+    assert_exit_and_output(&cluster, "recover build n2 --to copy.ios", 4, "--accept-loss");
+    assert_exit_and_output(&cluster, "recover build n2 --to copy.ios --accept-loss", 0, "may be missing");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn outvoted_branch_of_a_forked_log_stays_quarantined_and_can_be_exported() {
         cluster.ios(&["put", "a", "bob"]);
     }
     cluster.kill(1);
-    expect(&cluster, "recover build n0 n1 --to side.ios", 2, "the log has forked");
+    assert_exit_and_output(&cluster, "recover build n0 n1 --to side.ios", 2, "the log has forked");
     cluster.start_member(1);
     eventually("the old copy leads", || {
         cluster.command(&["transfer", "--to", "2"]).output().is_ok() && cluster.leader() == 2
@@ -122,13 +122,13 @@ fn outvoted_branch_of_a_forked_log_stays_quarantined_and_can_be_exported() {
     for _ in 0..2 {
         cluster.start_member(0);
         cluster.await_role(0, ReportedRole::Quarantined);
-        expect(&cluster, "doctor", 8, "its log has forked");
+        assert_exit_and_output(&cluster, "doctor", 8, "its log has forked");
         cluster.signal(0, Signal::TERM);
         cluster.wait(0);
     }
-    expect(&cluster, "recover resume n0", 4, "cannot resume");
-    expect(&cluster, "recover seal n0", 0, "is sealed");
-    expect(&cluster, "recover build n0 --to side.ios --accept-loss", 0, "one side of a fork");
-    expect(&cluster, "export --archive side.ios", 0, "alice");
+    assert_exit_and_output(&cluster, "recover resume n0", 4, "cannot resume");
+    assert_exit_and_output(&cluster, "recover seal n0", 0, "is sealed");
+    assert_exit_and_output(&cluster, "recover build n0 --to side.ios --accept-loss", 0, "one side of a fork");
+    assert_exit_and_output(&cluster, "export --archive side.ios", 0, "alice");
     assert_eq!(cluster.ios(&["get", "a"]), "bob\n");
 }

@@ -3,13 +3,13 @@
 use crate::fixture::{IOS, clean_environment};
 use std::{fs, path::Path, process::Command};
 
-fn read(name: &str) -> String {
+fn read_deploy_file(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(name)).unwrap()
 }
 
 /// The arguments of each `ios serve` and `ios init` command in a file of `deploy/`. Commands in comments count too.
-fn calls(name: &str) -> Vec<Vec<String>> {
-    let text = read(name);
+fn ios_invocations(name: &str) -> Vec<Vec<String>> {
+    let text = read_deploy_file(name);
     let json_array_call = |line: &str| -> Option<Vec<String>> {
         let array = line.trim().strip_prefix("command: ").or(line.strip_prefix("CMD "))?;
         serde_json::from_str(array).ok()
@@ -24,7 +24,7 @@ fn calls(name: &str) -> Vec<Vec<String>> {
 #[test]
 fn every_command_in_deploy_is_valid() {
     for (name, count) in [("Dockerfile", 2), ("compose/compose.yaml", 3), ("systemd/ios.service", 2)] {
-        let calls = calls(name);
+        let calls = ios_invocations(name);
         assert_eq!(calls.len(), count, "{name}: {calls:?}");
         for mut call in calls {
             for argument in &mut call {
@@ -49,7 +49,10 @@ fn deployments_replace_lost_disks_and_never_bootstrap_on_restart() {
         ("helm/ios/templates/members.yaml", "helm/ios/templates/_ios.tpl", "IOS_NODE_REPLACE, value: auto"),
         ("systemd/ios.service", "systemd/ios.env", "\nIOS_NODE_REPLACE=auto\n"),
     ] {
-        assert!(read(settings_file).contains(setting) && !read(name).contains("--init"), "{name}");
+        assert!(
+            read_deploy_file(settings_file).contains(setting) && !read_deploy_file(name).contains("--init"),
+            "{name}"
+        );
     }
 }
 
@@ -58,7 +61,7 @@ fn every_configuration_lists_its_members() {
     let dir = tempfile::tempdir().unwrap();
     for (name, members) in [("image", "0"), ("systemd", "0"), ("compose", "0, 1, 2")] {
         let file = dir.path().join(name);
-        fs::write(&file, read(&format!("{name}/ios.toml"))).unwrap();
+        fs::write(&file, read_deploy_file(&format!("{name}/ios.toml"))).unwrap();
         let mut command = Command::new(IOS);
         clean_environment(&mut command);
         // No file has a member 7, so `init` fails, and its error lists the members of the file.

@@ -2,9 +2,9 @@
 //! member needs that data.
 
 use crate::fixture::{
-    IOS, Process, assert_success, clean_environment, code_and_text,
-    dev::{Dev, HTTP_PORT_OFFSET, dev, free_ports, with_script},
-    eventually, shell,
+    IOS, Process, assert_success, clean_environment,
+    dev::{Dev, HTTP_PORT_OFFSET, dev_command, dev_with_script, free_base_port},
+    eventually, exit_code_and_output, spawn_shell,
 };
 use rustix::{
     process::{Pid, Signal, kill_process},
@@ -24,7 +24,7 @@ fn is_alive(pid: Pid) -> bool {
 }
 
 /// Whether `temporary` is empty, and no running process has it as its `TMPDIR`.
-fn is_clean(temporary: &Path) -> bool {
+fn has_no_leftovers(temporary: &Path) -> bool {
     let variable = format!("TMPDIR={}\0", temporary.display());
     let environments =
         fs::read_dir("/proc").unwrap().filter_map(|entry| fs::read(entry.ok()?.path().join("environ")).ok());
@@ -81,7 +81,7 @@ fn temporary_data_is_announced_and_removed() {
         dev.printed
     );
     // A second cluster on the same ports is rejected before any member starts.
-    let output = self::dev(dev.port + 1).output().unwrap();
+    let output = dev_command(dev.port + 1).output().unwrap();
     let printed = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(2) && output.stdout.is_empty(), "{printed}");
     assert!(printed.contains(&format!("port {} of this machine is in use", dev.port + 1)), "{printed}");
@@ -96,12 +96,13 @@ fn cluster_keeps_running_and_keeps_its_data_after_manual_restarts() {
     let members = [0, 1, 2].map(|id| {
         kill_process(dev.pid(id), Signal::KILL).unwrap();
         eventually("the member has ended", || !is_alive(dev.pid(id)));
-        let member = shell(&format!("{IOS} serve --id {id} --config {0}/ios.toml --data {0}/n{id}", root.display()));
-        let is_back = || shell(&format!("{IOS} health --config {}/ios.toml", root.display())).wait_for_success();
+        let member =
+            spawn_shell(&format!("{IOS} serve --id {id} --config {0}/ios.toml --data {0}/n{id}", root.display()));
+        let is_back = || spawn_shell(&format!("{IOS} health --config {}/ios.toml", root.display())).wait_for_success();
         eventually("the member has rejoined", is_back);
         member
     });
-    assert!(dev.fault("restart n2").1.contains("perhaps n2 started by hand"));
+    assert!(dev.inject_fault("restart n2").1.contains("perhaps n2 started by hand"));
     assert!(dev.child.try_wait().unwrap().is_none());
     let printed = dev.stop();
     assert!(printed.contains("to start it again:  ios dev fault restart n1"), "{printed}");
@@ -132,14 +133,14 @@ fn concurrent_scripts_get_separate_clusters_and_their_exit_codes_are_returned() 
             let script = format!(
                 "[ $IOS_ENDPOINTS = $ETCDCTL_ENDPOINTS ]; ios put {number} x; [ $(ios count) = 1 ]; exit {number}"
             );
-            let mut command = with_script(temporary.path(), if number == 20 { "--tls" } else { "-n 1" }, &script);
+            let mut command = dev_with_script(temporary.path(), if number == 20 { "--tls" } else { "-n 1" }, &script);
             scope.spawn(move || {
-                let (code, printed) = code_and_text(&mut command);
+                let (code, printed) = exit_code_and_output(&mut command);
                 assert_eq!(code, number, "{printed}");
             });
         }
     });
-    assert!(is_clean(temporary.path()));
+    assert!(has_no_leftovers(temporary.path()));
 }
 
 #[test]
@@ -148,11 +149,11 @@ fn signal_leaves_no_files_or_processes_even_if_a_member_is_paused() {
         let temporary = tempfile::tempdir().unwrap();
         let working_directory = tempfile::tempdir().unwrap();
         let script = "ios dev fault pause follower; touch started; exec sleep 600";
-        let mut dev = Process::start(with_script(temporary.path(), "", script).current_dir(&working_directory));
+        let mut dev = Process::start(dev_with_script(temporary.path(), "", script).current_dir(&working_directory));
         eventually("the command runs", || working_directory.path().join("started").exists());
-        assert!(!is_clean(temporary.path()));
+        assert!(!has_no_leftovers(temporary.path()));
         assert_eq!(dev.stop(signal).0, code);
-        eventually("nothing is left", || is_clean(temporary.path()));
+        eventually("nothing is left", || has_no_leftovers(temporary.path()));
     }
 }
 
@@ -170,7 +171,7 @@ fn each_fault_takes_effect_and_can_be_lifted() {
         for fault in 'crash all' 'pause all' 'partition n0 | n1 | n2'; do ios dev fault $fault for=300ms; works; done
         ios dev fault restart n1";
     let temporary = tempfile::tempdir().unwrap();
-    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "", script));
+    let (code, printed) = exit_code_and_output(&mut dev_with_script(temporary.path(), "", script));
     assert!(code == 2 && printed.contains("no member is down"), "{code}: {printed}");
     assert!(printed.contains("s: n0 n1 n2 crashed for 300ms"), "{printed}");
 }
@@ -183,7 +184,7 @@ fn doctor_blames_the_network_for_a_partition_that_leaves_connections_open() {
         ios dev fault 'partition n0 | n1 | n2'
         for run in 1 2 3 4; do ios doctor --timeout 3s || :; done";
     let temporary = tempfile::tempdir().unwrap();
-    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "", script));
+    let (code, printed) = exit_code_and_output(&mut dev_with_script(temporary.path(), "", script));
     assert!(code == 0 && printed.contains("any proxy between them"), "{code}: {printed}");
     assert!(!printed.contains("as overloaded"), "{printed}");
 }
@@ -193,16 +194,17 @@ fn faults_are_accepted_from_the_terminal_and_from_the_same_user() {
     let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&keyboard).and_then(|()| unlockpt(&keyboard)).unwrap();
     let terminal = File::open(ptsname(&keyboard, Vec::new()).unwrap().to_str().unwrap()).unwrap();
-    let port = free_ports();
+    let port = free_base_port();
     let temporary = tempfile::tempdir().unwrap();
     let mut keyboard = File::from(keyboard);
-    let dev = Dev::start_with(port, dev(port).args(["-n", "1"]).env("TMPDIR", temporary.path()).stdin(terminal));
+    let dev =
+        Dev::start_with(port, dev_command(port).args(["-n", "1"]).env("TMPDIR", temporary.path()).stdin(terminal));
     assert_eq!(dev.socket().parent().unwrap().metadata().unwrap().permissions().mode() & 0o077, 0);
     keyboard.write_all(b"crash n7\ncrash leader\n").unwrap();
     eventually("n0 has crashed", || !is_alive(dev.pid(0)));
     let restart = format!("TMPDIR={} {IOS} dev fault restart n0", temporary.path().display());
-    assert!(shell(&restart).wait_for_success());
+    assert!(spawn_shell(&restart).wait_for_success());
     let printed = dev.stop();
     assert!(printed.contains("n0, leader, follower, all") && printed.contains("data is removed"), "{printed}");
-    assert!(!shell(&restart).wait_for_success());
+    assert!(!spawn_shell(&restart).wait_for_success());
 }

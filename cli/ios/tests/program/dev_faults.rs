@@ -3,9 +3,9 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, Process, TIMEOUT, clean_environment, code_and_text,
-        dev::{Dev, with_script},
-        eventually, eventually_within,
+        Cluster, IOS, Process, TIMEOUT, clean_environment,
+        dev::{Dev, dev_with_script},
+        eventually, eventually_within, exit_code_and_output,
         http::send_request,
     },
     linearizability::{CLIENTS, Clients, assert_linearizable},
@@ -13,7 +13,7 @@ use crate::{
 use client_examples::{jobs, lock_and_watch, lock_and_watch_tokio, tickets};
 use iosdb::EtcdClient;
 use iosdb_checker::history::{
-    CommandReply, Data, History, LeftOut, Metadata, Outcome, StoreCommand, store::change_count,
+    CommandReply, Data, History, LeftOutChanges, Metadata, Outcome, StoreCommand, store::change_count,
 };
 use iosdb_client::{ClientOptions, Credentials, Store, StoreError};
 use iosdb_core::{Nanos, Revision};
@@ -108,7 +108,7 @@ fn a_stale_read_lags_but_never_goes_back() {
         // Wait by polling the metrics, because a read would count as having shown n1's new revision to a client, and
         // the next read could then not be stale.
         let applied_metric = format!("\netcd_debugging_mvcc_current_revision {written_revision}\n");
-        let metrics = || send_request(address(&dev, 1).parse().unwrap(), "GET /metrics", "", b"").2;
+        let metrics = || send_request(address(&dev, 1).parse().unwrap(), "GET /metrics", "", b"").body;
         eventually("n1 has the write", || String::from_utf8_lossy(&metrics()).contains(&applied_metric));
         let read = Etcd::at(&address(&dev, 1)).get("a", true).unwrap();
         let revision = read.header.unwrap().revision;
@@ -180,11 +180,11 @@ fn the_rust_examples_pass_with_ten_seeds() {
         let result = (0..).take_while(|_| clock.now() < end).try_for_each(|_| run_rust_examples(&members));
         let printed = dev.stop();
         assert!(result.is_ok() && !printed.contains("): none"), "{result:?}\n{printed}");
-        println!("{}", summary(&printed));
+        println!("{}", fault_summary(&printed));
     }
 }
 
-fn summary(printed: &str) -> &str {
+fn fault_summary(printed: &str) -> &str {
     printed.lines().find(|line| line.starts_with("faults (seed")).expect(printed)
 }
 
@@ -307,7 +307,7 @@ fn a_history_under_all_faults_is_linearizable() {
         for _ in 0..30 {
             thread::sleep(Duration::from_secs(2));
             match member_faults.next() {
-                Some(fault) => _ = dev.fault(&format!("{fault} for=1s")),
+                Some(fault) => _ = dev.inject_fault(&format!("{fault} for=1s")),
                 None if Kind::all().all(was_injected) => break,
                 None => {}
             }
@@ -320,10 +320,10 @@ fn a_history_under_all_faults_is_linearizable() {
     histories.extend(native_clients.stop().0);
     store.close();
     let printed = dev.stop();
-    println!("{}", summary(&printed));
-    assert!(Kind::all().all(|kind| summary(&printed).contains(kind.name())), "{printed}");
+    println!("{}", fault_summary(&printed));
+    assert!(Kind::all().all(|kind| fault_summary(&printed).contains(kind.name())), "{printed}");
     assert!(["crashed for", "paused for", "partitioned"].iter().all(|text| printed.contains(text)), "{printed}");
-    assert!(assert_linearizable(&History::merge(histories, &LeftOut::default())) > 100);
+    assert!(assert_linearizable(&History::merge(histories, &LeftOutChanges::default())) > 100);
 }
 
 #[test]
@@ -331,12 +331,13 @@ fn summary_shows_how_to_repeat_the_run_and_an_unknown_fault_lists_the_valid_ones
     let temporary = tempfile::tempdir().unwrap();
     let script = "pid() { cat $(dirname $IOS_CONFIG)/n0/member/LOCK; }; first=$(pid)
         while [ \"$(pid)\" = $first ]; do sleep 0.2; done; exit 7";
-    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "-n 1 --faults=crash", script));
+    let (code, printed) = exit_code_and_output(&mut dev_with_script(temporary.path(), "-n 1 --faults=crash", script));
     let seed = printed.split_once("faults (seed ").unwrap().1.split_once("): 1 crash\n").expect(&printed).0;
     assert!(code == 7 && printed.contains(&format!(" dev -n 1 --faults=crash --seed {seed} -- sh -ec")), "{printed}");
-    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "--faults=refusal,lost", ""));
+    let (code, printed) = exit_code_and_output(&mut dev_with_script(temporary.path(), "--faults=refusal,lost", ""));
     assert!(code == 2 && printed.contains("stale-read, expired-lease, expired-token, crash, pause"), "{printed}");
-    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "--faults=crash --data kept", ""));
+    let (code, printed) =
+        exit_code_and_output(&mut dev_with_script(temporary.path(), "--faults=crash --data kept", ""));
     assert!(code == 2 && printed.contains("cannot be used with"), "{printed}");
 }
 
@@ -355,10 +356,10 @@ fn faults_variable_is_rejected_on_real_data_and_for_several_members() {
         let mut etcd = Command::new(IOS);
         etcd.args(["etcd", "--initial-cluster-state=existing", "--data-dir"]);
         for command in [&mut serve, &mut etcd] {
-            let (code, printed) = code_and_text(command.arg(cluster.data(0)).env("IOS_FAULTS", "all"));
+            let (code, printed) = exit_code_and_output(command.arg(cluster.data(0)).env("IOS_FAULTS", "all"));
             assert!(code == 2 && printed.contains(reason), "{printed}");
         }
-        assert!(!cluster.disk(0).join("for-tests").exists());
+        assert!(!cluster.files_directory(0).join("for-tests").exists());
     }
 }
 
@@ -383,10 +384,13 @@ fn faults_need_the_variable_and_the_test_marker_and_the_marker_persists() {
         }
         assert_eq!((0..50).any(|_| Etcd::at(&member).put("a", "").is_err()), !variable.is_empty());
         for command in ["status", "doctor"] {
-            assert!(code_and_text(&mut ios(command.into())).1.contains("was created to test clients"), "{command}");
+            assert!(
+                exit_code_and_output(&mut ios(command.into())).1.contains("was created to test clients"),
+                "{command}"
+            );
         }
         let body = br#"{"peerURLs": ["http://127.0.0.1:1"], "isLearner": true}"#;
-        let rejection = send_request(member.parse().unwrap(), "POST /v3/cluster/member/add", "", body).2;
+        let rejection = send_request(member.parse().unwrap(), "POST /v3/cluster/member/add", "", body).body;
         assert!(String::from_utf8_lossy(&rejection).contains("it keeps its members"), "{rejection:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, IOS, clean_environment,
-    doctor::{SLOW_ELECTIONS, diagnostics, run_with_json_output},
+    doctor::{SLOW_ELECTIONS, doctor_diagnostics, run_with_json_output},
     eventually,
     http::get,
 };
@@ -25,7 +25,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
         ["n0", "n1", "n2", "cluster"]
     );
     assert!(lines.iter().all(|line| line["healthy"] == true && line["took_ns"].as_u64() > Some(0)), "{lines:?}");
-    assert_eq!(diagnostics(&cluster), []);
+    assert_eq!(doctor_diagnostics(&cluster), []);
 
     // One endpoint is enough to find all members.
     let endpoint = cluster.client_address(1).to_string();
@@ -53,7 +53,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
         code == 8 && (0..4).all(|position| unhealthy(position) == (position == usize::from(follower))),
         "{lines:?}"
     );
-    let entries = diagnostics(&cluster);
+    let entries = doctor_diagnostics(&cluster);
     let is_follower_unreachable = |(node, problem): &(Option<u64>, String)| {
         *node == Some(u64::from(follower)) && problem.starts_with("it does not answer (")
     };
@@ -87,7 +87,7 @@ fn doctor_finds_misconfigured_members() {
     });
     fs::write(cluster.config(), config).unwrap();
 
-    let entries = diagnostics(&cluster);
+    let entries = doctor_diagnostics(&cluster);
     let has_diagnostic =
         |node: u64, text: &str| entries.iter().any(|(id, problem)| *id == Some(node) && problem.contains(text));
     assert!(has_diagnostic(0, "it may open 1000 files, but "), "{entries:?}");
@@ -124,7 +124,7 @@ fn transfers_and_rolling_restarts_are_planned_elections() {
         cluster.ios(&["transfer"]);
         cluster.ios(&["health", "--wait"]);
     }
-    assert_eq!(diagnostics(&cluster), []);
+    assert_eq!(doctor_diagnostics(&cluster), []);
     assert!(!cluster.ios(&["status"]).contains("elections"));
     assert!(unplanned_elections(&cluster) <= 2, "only the elections at bootstrap may count as unplanned");
 
@@ -146,7 +146,7 @@ fn doctor_reports_frequent_unplanned_elections() {
             break;
         }
     }
-    let entries = diagnostics(&cluster);
+    let entries = doctor_diagnostics(&cluster);
     assert!(
         entries.iter().any(|(_, problem)| problem.contains("unplanned elections in the last 10 minutes")),
         "{entries:?}"

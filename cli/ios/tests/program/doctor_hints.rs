@@ -11,14 +11,14 @@ fn doctor_hint_heals_the_cluster() {
     let mut operator = OperatedCluster::new();
 
     operator.cluster.kill(0);
-    let diagnostic = operator.diagnostic(0, "it does not answer (connection refused)");
+    let diagnostic = operator.await_diagnostic(0, "it does not answer (connection refused)");
     operator.follow(&diagnostic);
     operator.wait_until_healthy("a killed member is back");
 
     // A member has lost its data.
     operator.cluster.kill(2);
     fs::remove_dir_all(operator.cluster.data(2)).unwrap();
-    let diagnostic = operator.diagnostic(2, "let an empty directory take its place");
+    let diagnostic = operator.await_diagnostic(2, "let an empty directory take its place");
     operator.follow(&diagnostic);
     operator.wait_until_healthy("a member with an empty directory has taken its place");
 }
@@ -32,7 +32,7 @@ fn doctor_hint_heals_a_hung_member() {
     // commit, and would report the other members as unhealthy.
     let health = || operator.cluster.command(&["health", "--timeout", "1s"]).output().unwrap().status.code();
     eventually("only one member is unhealthy", || (0..3).all(|_| health() == Some(8)));
-    let diagnostic = operator.diagnostic(id, "it hangs or is overloaded");
+    let diagnostic = operator.await_diagnostic(id, "it hangs or is overloaded");
     operator.follow(&diagnostic);
     operator.wait_until_healthy("the member is back");
 }

@@ -3,7 +3,7 @@
 
 use crate::fixture::{
     Cluster, eventually,
-    import::{ADDRESSES, Import, ImportOutput, PAGE, cluster, revision},
+    import::{ADDRESSES, Import, ImportOutput, PAGE, current_revision, one_member_cluster},
     pages::transcript,
     unique_loopback_address,
 };
@@ -14,14 +14,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-fn source_of(cluster: &Cluster) -> String {
+fn source_url(cluster: &Cluster) -> String {
     format!("http://{}", cluster.etcd_address(0))
 }
 
 #[test]
 fn import_copies_keys_changes_and_leases() {
-    let source_cluster = cluster();
-    let target_cluster = cluster();
+    let source_cluster = one_member_cluster();
+    let target_cluster = one_member_cluster();
     let store = Store::new(source_cluster.client_addresses(), Duration::from_secs(20)).unwrap();
     for thousand in 0..3 {
         let keys: Vec<Vec<u8>> = (0..1000).map(|key| format!("many/{thousand}/{key:04}").into_bytes()).collect();
@@ -35,10 +35,10 @@ fn import_copies_keys_changes_and_leases() {
     let ttl = Nanos::secs(4);
     let refreshed_lease = store.grant_with_keep_alive(ttl.into()).unwrap();
     store.put_with_lease("kept", "1", refreshed_lease.id()).unwrap();
-    let mut import = Import::start(&target_cluster, &source_of(&source_cluster), &[]);
+    let mut import = Import::start(&target_cluster, &source_url(&source_cluster), &[]);
     import.expect("3001 keys are copied");
     let copied_at = Instant::now();
-    assert!(revision(&target_cluster) > revision(&source_cluster) + 1_000_000);
+    assert!(current_revision(&target_cluster) > current_revision(&source_cluster) + 1_000_000);
 
     let short_lease = source_cluster.ios(&["lease", "grant", "1s"]).trim().to_owned();
     source_cluster.ios(&["put", "ending", "1", "--lease", &short_lease]);
@@ -55,21 +55,23 @@ fn import_copies_keys_changes_and_leases() {
     let ImportOutput { code, stdout, .. } = import.interrupt();
     let expected_output = format!(
         "safe to switch: both stores have the same 2000 keys and 1 leases, as of revision {} of etcd",
-        revision(&source_cluster)
+        current_revision(&source_cluster)
     );
     assert_eq!((code, stdout.trim()), (Some(0), &*expected_output));
     // A client that reads from the target at a revision of the source gets an error, and must read again.
-    let old_read =
-        target_cluster.command(&["get", "kept", "--at", &revision(&source_cluster).to_string()]).output().unwrap();
+    let old_read = target_cluster
+        .command(&["get", "kept", "--at", &current_revision(&source_cluster).to_string()])
+        .output()
+        .unwrap();
     assert!(String::from_utf8_lossy(&old_read.stderr).contains("compacted"));
 }
 
 #[test]
 fn an_interrupted_import_can_be_restarted() {
-    let source_cluster = cluster();
-    let target_cluster = cluster();
+    let source_cluster = one_member_cluster();
+    let target_cluster = one_member_cluster();
     source_cluster.ios(&["txn", "put a 1; put b 1; put c 1"]);
-    let source = source_of(&source_cluster);
+    let source = source_url(&source_cluster);
     let mut import = Import::start(&target_cluster, &source, &[]);
     import.expect("3 keys are copied");
     drop(import);
@@ -101,13 +103,13 @@ fn an_interrupted_import_can_be_restarted() {
     let summary: serde_json::Value = serde_json::from_str(&stdout).unwrap();
     assert_eq!(
         (code, &summary["keys"], &summary["etcd_revision"]),
-        (Some(0), &3.into(), &revision(&source_cluster).into())
+        (Some(0), &3.into(), &current_revision(&source_cluster).into())
     );
 }
 
 #[test]
 fn import_errors_state_their_cause() {
-    let target_cluster = cluster();
+    let target_cluster = one_member_cluster();
     let run_import = |source: &str| {
         let output = target_cluster.command(&["import", "--etcd", source]).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
@@ -128,8 +130,8 @@ fn import_errors_state_their_cause() {
 
 #[test]
 fn migration_page_import_works() {
-    let source_cluster = cluster();
-    let target_cluster = cluster();
+    let source_cluster = one_member_cluster();
+    let target_cluster = one_member_cluster();
     let leases = [(); 2].map(|()| source_cluster.ios(&["lease", "grant", "60s"]).trim().to_owned());
     source_cluster.ios(&["put", "a", "1", "--lease", &leases[0]]);
     source_cluster.ios(&["put", "b", "1", "--lease", &leases[1]]);
@@ -149,12 +151,12 @@ fn migration_page_import_works() {
 
 #[test]
 fn import_respects_the_request_limit_and_reports_an_oversized_key() {
-    let source_cluster = cluster();
+    let source_cluster = one_member_cluster();
     let target_cluster = Cluster::start(1, "[node]\nmax_request_bytes = \"256KiB\"\n");
     target_cluster.leader();
     let store = Store::new(source_cluster.client_addresses(), Duration::from_secs(20)).unwrap();
     (0..10).for_each(|key| _ = store.put(key.to_string(), vec![b'v'; 200_000]).unwrap());
-    let mut import = Import::start(&target_cluster, &source_of(&source_cluster), &[]);
+    let mut import = Import::start(&target_cluster, &source_url(&source_cluster), &[]);
     import.expect("10 keys are copied");
     store.put("long", vec![b'v'; 300_000]).unwrap();
     let ImportOutput { code, notices, .. } = import.wait();

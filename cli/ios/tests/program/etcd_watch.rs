@@ -55,20 +55,20 @@ struct WatchState {
 }
 
 /// Parses a 64-bit integer, which etcd's JSON encodes as a string. A missing field counts as 0.
-fn number(value: &Value) -> u64 {
+fn parse_json_integer(value: &Value) -> u64 {
     value.as_str().map_or(0, |text| text.parse().unwrap())
 }
 
 impl WatchState {
     /// Processes a message of the watch. Returns whether it contains the final event.
-    fn process(&mut self, message: &Value) -> bool {
+    fn handle_message(&mut self, message: &Value) -> bool {
         let events = message["events"].as_array().map_or(&[][..], Vec::as_slice);
         if events.is_empty() && message["created"].is_null() && message["canceled"].is_null() {
-            self.progress_revision = self.progress_revision.max(number(&message["header"]["revision"]));
+            self.progress_revision = self.progress_revision.max(parse_json_integer(&message["header"]["revision"]));
         }
         for event in events {
-            let version = number(&event["kv"]["version"]);
-            let revision = number(&event["kv"]["mod_revision"]);
+            let version = parse_json_integer(&event["kv"]["version"]);
+            let revision = parse_json_integer(&event["kv"]["mod_revision"]);
             assert_eq!(version, self.version + 1, "an event is lost, repeated or out of order: {event}");
             assert!(
                 revision > self.revision.max(self.progress_revision),
@@ -83,7 +83,7 @@ impl WatchState {
 }
 
 /// Watches the key until the final value arrives. Returns the number of events and of progress notifications.
-fn watch(members: &[SocketAddr]) -> (u64, usize) {
+fn watch_until_final_value(members: &[SocketAddr]) -> (u64, usize) {
     let mut state = WatchState::default();
     let mut notifications = 0;
     let started_at = Instant::now();
@@ -97,7 +97,7 @@ fn watch(members: &[SocketAddr]) -> (u64, usize) {
             // If the member dies, its last line may be incomplete.
             let Ok(message) = serde_json::from_str::<Value>(&line) else { break };
             let before = state.progress_revision;
-            if state.process(&message["result"]) {
+            if state.handle_message(&message["result"]) {
                 return (state.version, notifications);
             }
             notifications += usize::from(state.progress_revision > before);
@@ -116,7 +116,7 @@ fn watches_lose_and_repeat_nothing_while_all_members_are_restarted() {
         let watches = [0, 1, 2].map(|first| {
             let mut members = members;
             members.rotate_left(first);
-            scope.spawn(move || watch(&members))
+            scope.spawn(move || watch_until_final_value(&members))
         });
         scope.spawn(|| {
             let started_at = Instant::now();

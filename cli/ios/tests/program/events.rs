@@ -1,16 +1,16 @@
 //! `ios events` after real failures.
 
-use crate::fixture::{Cluster, code_and_text, eventually, http::send_request};
+use crate::fixture::{Cluster, eventually, exit_code_and_output, http::send_request};
 use rustix::process::Signal;
 
-fn events(cluster: &Cluster, options: &[&str]) -> (i32, String) {
-    code_and_text(cluster.command(&["events", "--limit", "999"]).args(options))
+fn run_events(cluster: &Cluster, options: &[&str]) -> (i32, String) {
+    exit_code_and_output(cluster.command(&["events", "--limit", "999"]).args(options))
 }
 
 /// Waits until `ios events` lists an event of `member` that contains `text`.
-fn expect(cluster: &Cluster, member: u8, text: &str) {
+fn await_event(cluster: &Cluster, member: u8, text: &str) {
     let is_match = |line: &str| line.contains(&format!("  n{member}  ")) && line.contains(text);
-    eventually(text, || events(cluster, &[]).1.lines().any(is_match));
+    eventually(text, || run_events(cluster, &[]).1.lines().any(is_match));
 }
 
 #[test]
@@ -20,29 +20,31 @@ fn a_lost_quorum_is_explained_while_it_lasts_and_after_all_members_have_restarte
     let first = cluster.leader();
     cluster.kill(first);
     let second = cluster.leader();
-    expect(&cluster, second, "was elected");
+    await_event(&cluster, second, "was elected");
     let third = 3 - first - second;
     cluster.kill(third);
-    expect(&cluster, second, "has no leader, so its writes stop");
-    let (code, text) = events(&cluster, &[]);
+    await_event(&cluster, second, "has no leader, so its writes stop");
+    let (code, text) = run_events(&cluster, &[]);
     assert!(code == 8 && text.contains(&format!("the events of n{third} are missing")), "{text}");
 
     cluster.start_member(first);
-    expect(&cluster, second, "without a leader");
+    await_event(&cluster, second, "without a leader");
     cluster.signal(second, Signal::TERM);
     cluster.wait(second);
     [second, third].into_iter().for_each(|id| cluster.start_member(id));
     for text in
         ["lost the quorum: it reaches 1 of 3", "reaches a quorum again", "stopped on request", "after it stopped"]
     {
-        expect(&cluster, second, text);
+        await_event(&cluster, second, text);
     }
-    expect(&cluster, first, "after a crash, kill or power loss");
-    assert!(events(&cluster, &["--from", "1h"]).1.contains(&format!("because the link to the leader n{first} broke")));
-    assert!(!events(&cluster, &["--to", "1h"]).1.contains("started"));
-    let errors = events(&cluster, &["--errors"]).1;
+    await_event(&cluster, first, "after a crash, kill or power loss");
+    assert!(
+        run_events(&cluster, &["--from", "1h"]).1.contains(&format!("because the link to the leader n{first} broke"))
+    );
+    assert!(!run_events(&cluster, &["--to", "1h"]).1.contains("started"));
+    let errors = run_events(&cluster, &["--errors"]).1;
     assert!(errors.contains("lost the quorum") && errors.contains("a quorum again") && !errors.contains("started"));
-    assert_eq!(events(&cluster, &["--from", "17"]).0, 2);
+    assert_eq!(run_events(&cluster, &["--from", "17"]).0, 2);
 }
 
 #[test]
@@ -52,18 +54,18 @@ fn transfers_changes_of_members_and_conditions_are_events() {
     let old_leader = cluster.leader();
     let new_leader = (old_leader + 1) % 3;
     cluster.ios(&["transfer", "--to", &new_leader.to_string()]);
-    expect(&cluster, new_leader, &format!("because n{old_leader} handed over"));
+    await_event(&cluster, new_leader, &format!("because n{old_leader} handed over"));
     for (action, text) in [("ACTIVATE", "error"), ("DEACTIVATE", "ok")] {
         let body = format!(r#"{{"action": "{action}", "alarm": "NOSPACE", "memberID": 1}}"#);
         assert_eq!(
-            send_request(cluster.client_address(new_leader), "POST /v3/maintenance/alarm", "", body.as_bytes()).0,
+            send_request(cluster.client_address(new_leader), "POST /v3/maintenance/alarm", "", body.as_bytes()).status,
             200
         );
         let is_match = |line: &str| line.split_whitespace().skip(2).take(2).eq([text, "alarm"]);
-        eventually(action, || events(&cluster, &[]).1.lines().any(is_match));
+        eventually(action, || run_events(&cluster, &[]).1.lines().any(is_match));
     }
     cluster.ios(&["member", "remove", &old_leader.to_string()]);
-    expect(&cluster, new_leader, &format!("n{old_leader} was removed"));
+    await_event(&cluster, new_leader, &format!("n{old_leader} was removed"));
 }
 
 #[test]
@@ -74,12 +76,12 @@ fn corrupted_event_file_is_reported_once() {
         cluster.signal(0, Signal::TERM);
         cluster.wait(0);
         if is_garbled {
-            std::fs::write(cluster.disk(0).join("events"), vec![7; 128 << 10]).unwrap();
+            std::fs::write(cluster.files_directory(0).join("events"), vec![7; 128 << 10]).unwrap();
         }
         cluster.start_member(0);
-        expect(&cluster, 0, "file events damaged");
+        await_event(&cluster, 0, "file events damaged");
     }
-    assert_eq!(events(&cluster, &[]).1.matches("file events damaged").count(), 1);
+    assert_eq!(run_events(&cluster, &[]).1.matches("file events damaged").count(), 1);
 }
 
 #[test]
@@ -94,7 +96,7 @@ fn call_in_stale_read_mode_cannot_change_members_leader_or_alarms() {
             "Ios-Read: stale\r\n",
             body.as_bytes(),
         );
-        serde_json::from_slice::<serde_json::Value>(&reply.2).unwrap()
+        serde_json::from_slice::<serde_json::Value>(&reply.body).unwrap()
     };
     let follower_id = &post((leader + 1) % 3, "maintenance/status", "{}")["header"]["member_id"];
     for (path, body) in [

@@ -5,7 +5,8 @@
 //! `docs/internals/formats.md`.
 
 use crate::fixture::{
-    Cluster, IOS, assert_success, backups::unformatted_cluster, clean_environment, code_and_text, http::exchange_bytes,
+    Cluster, IOS, assert_success, backups::unformatted_cluster, clean_environment, exit_code_and_output,
+    http::exchange_bytes,
 };
 use iosdb_core::{
     Caller, FIRST_FEATURE_LEVEL, Index, NEWEST_FEATURE_LEVEL, Revision, Time, UnixTime,
@@ -21,7 +22,7 @@ use std::{
     process::Command,
 };
 
-fn directories() -> impl Iterator<Item = PathBuf> {
+fn feature_level_directories() -> impl Iterator<Item = PathBuf> {
     (FIRST_FEATURE_LEVEL..=NEWEST_FEATURE_LEVEL).map(|level| {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
         assert!(dir.exists(), "level {level} is not recorded; run: cli/ios/tests/frozen/record target/debug/ios");
@@ -30,14 +31,14 @@ fn directories() -> impl Iterator<Item = PathBuf> {
 }
 
 /// An `ios` command that runs as the user `root`. Its arguments are `line`, split at spaces.
-fn command(cluster: &Cluster, line: &str) -> Command {
+fn root_command(cluster: &Cluster, line: &str) -> Command {
     let mut command = cluster.command(&line.split(' ').collect::<Vec<_>>());
     command.envs([("IOS_USER", "root"), ("IOS_PASSWORD", "marker"), ("IOS_TIMEOUT", "20s")]);
     command.current_dir(&cluster.root);
     command
 }
 
-fn stdout(command: &mut Command) -> String {
+fn stdout_of(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert_success(&output);
     String::from_utf8(output.stdout).unwrap()
@@ -58,20 +59,28 @@ fn unpack(from: &Path, to: &Path) {
     }
 }
 
-/// The first difference that a script which parses the JSON could notice. `new` may have additional fields. Without
-/// `is_exact`, only the names and types of fields are compared, not their values.
-fn difference(old: &Value, new: &Value, is_exact: bool) -> Option<String> {
+/// What a comparison of JSON values covers.
+#[derive(Clone, Copy, PartialEq)]
+enum Compare {
+    /// The names, types and values of fields.
+    Values,
+    /// Only the names and types of fields.
+    TypesOnly,
+}
+
+/// The first difference that a script which parses the JSON could notice. `new` may have additional fields.
+fn first_json_difference(old: &Value, new: &Value, mode: Compare) -> Option<String> {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => old.iter().find_map(|(name, old)| match new.get(name) {
-            Some(new) => Some(format!(".{name}{}", difference(old, new, is_exact)?)),
+            Some(new) => Some(format!(".{name}{}", first_json_difference(old, new, mode)?)),
             None => Some(format!(".{name} is missing")),
         }),
-        (Value::Array(old), Value::Array(new)) if !is_exact || old.len() == new.len() => {
-            old.iter().zip(new).find_map(|(old, new)| Some(format!("[]{}", difference(old, new, is_exact)?)))
+        (Value::Array(old), Value::Array(new)) if mode == Compare::TypesOnly || old.len() == new.len() => {
+            old.iter().zip(new).find_map(|(old, new)| Some(format!("[]{}", first_json_difference(old, new, mode)?)))
         }
         _ if old == new => None,
-        (Value::Null, _) | (_, Value::Null) if !is_exact => None,
-        _ if !is_exact && std::mem::discriminant(old) == std::mem::discriminant(new) => None,
+        (Value::Null, _) | (_, Value::Null) if mode == Compare::TypesOnly => None,
+        _ if mode == Compare::TypesOnly && std::mem::discriminant(old) == std::mem::discriminant(new) => None,
         _ => Some(format!(" was {old}, and is {new}")),
     }
 }
@@ -81,13 +90,13 @@ fn json_values(text: &str) -> Value {
 }
 
 /// Runs the commands of a transcript, and compares their JSON output with the recorded output.
-fn replay(cluster: &Cluster, transcript: &Path, is_exact: bool) {
+fn replay_transcript(cluster: &Cluster, transcript: &Path, mode: Compare) {
     for step in fs::read_to_string(transcript).unwrap().split("$ ios ").skip(1) {
         let (line, old) = step.split_once('\n').unwrap();
-        let output = command(cluster, &format!("{line} --output json")).output().unwrap();
+        let output = root_command(cluster, &format!("{line} --output json")).output().unwrap();
         assert!(!output.stdout.is_empty(), "ios {line}: {}", String::from_utf8_lossy(&output.stderr));
         let new = json_values(str::from_utf8(&output.stdout).unwrap());
-        assert_eq!(difference(&json_values(old), &new, is_exact), None, "{}: ios {line}", transcript.display());
+        assert_eq!(first_json_difference(&json_values(old), &new, mode), None, "{}: ios {line}", transcript.display());
     }
 }
 
@@ -99,14 +108,17 @@ fn assert_has_the_keys(cluster: &Cluster, dir: &Path) {
         lines
     };
     // Wait until the member has started. `ios count` waits for that, but `ios export` does not.
-    stdout(&mut command(cluster, "count"));
+    stdout_of(&mut root_command(cluster, "count"));
     let old = fs::read_to_string(dir.join("export.jsonl")).unwrap();
-    assert_eq!(difference(&keys(&old), &keys(&stdout(&mut command(cluster, "export"))), true), None);
+    assert_eq!(
+        first_json_difference(&keys(&old), &keys(&stdout_of(&mut root_command(cluster, "export"))), Compare::Values),
+        None
+    );
 }
 
 fn assert_has_the_users(cluster: &Cluster) {
     for user in ["a", "b"] {
-        let get = |key: &str| code_and_text(command(cluster, &format!("get {key}")).env("IOS_USER", user));
+        let get = |key: &str| exit_code_and_output(root_command(cluster, &format!("get {key}")).env("IOS_USER", user));
         assert_eq!(get(&format!("{user}/number")), (0, "9\n".to_owned()));
         assert!(get("other").1.contains("permission denied"));
     }
@@ -114,27 +126,27 @@ fn assert_has_the_users(cluster: &Cluster) {
 
 #[test]
 fn data_directories_open_and_json_keeps_its_fields() {
-    for dir in directories() {
+    for dir in feature_level_directories() {
         let mut cluster = unformatted_cluster(1);
         unpack(&dir.join("data"), &cluster.data(0));
         std::os::unix::fs::symlink(dir.join("archive"), cluster.root.path().join("archive")).unwrap();
-        assert_success(&command(&cluster, "fsck").arg(cluster.data(0)).output().unwrap());
+        assert_success(&root_command(&cluster, "fsck").arg(cluster.data(0)).output().unwrap());
         cluster.start_member(0);
         assert_has_the_keys(&cluster, &dir);
         assert_has_the_users(&cluster);
-        replay(&cluster, &dir.join("state.txt"), true);
-        replay(&cluster, &dir.join("output.txt"), false);
+        replay_transcript(&cluster, &dir.join("state.txt"), Compare::Values);
+        replay_transcript(&cluster, &dir.join("output.txt"), Compare::TypesOnly);
     }
 }
 
 #[test]
 fn backups_and_archives_are_restored() {
-    for dir in directories() {
+    for dir in feature_level_directories() {
         let encrypted = cfg!(feature = "backup-extras").then_some("backup.age --identity age-identity");
         for source in ["backup", "archive"].into_iter().chain(encrypted) {
             let mut cluster = unformatted_cluster(1);
-            let mut restore = command(&cluster, &format!("restore {source}"));
-            stdout(restore.arg("--data").arg(cluster.data(0)).current_dir(&dir));
+            let mut restore = root_command(&cluster, &format!("restore {source}"));
+            stdout_of(restore.arg("--data").arg(cluster.data(0)).current_dir(&dir));
             cluster.start_member(0);
             assert_has_the_keys(&cluster, &dir);
             assert_has_the_users(&cluster);
@@ -149,7 +161,7 @@ fn files_of_another_format_are_rejected_and_not_taken_for_corruption() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen/unreleased");
     let assert_rejected = |line: &str, path: &Path, reason: &str| {
         let arguments: Vec<_> = line.split(' ').chain(path.to_str()).collect();
-        let (code, text) = code_and_text(cluster.command(&arguments).current_dir(&cluster.root));
+        let (code, text) = exit_code_and_output(cluster.command(&arguments).current_dir(&cluster.root));
         assert!(code != 0 && text.contains(reason) && !text.contains("damaged"), "ios {line}: {text}");
     };
     for line in ["restore --data restored", "backup inspect"] {
@@ -161,12 +173,12 @@ fn files_of_another_format_are_rejected_and_not_taken_for_corruption() {
     let old_layout = cluster.root.path().join("old");
     unpack(&dir.join("data"), &old_layout);
     assert_rejected("serve --init --data", &old_layout, "`ios export` of that version");
-    unpack(&dir.join("data"), &cluster.disk(0));
-    let identity = fs::read(cluster.disk(0).join("identity")).unwrap();
+    unpack(&dir.join("data"), &cluster.files_directory(0));
+    let identity = fs::read(cluster.files_directory(0).join("identity")).unwrap();
     for line in ["serve --data", "serve --init --data", "fsck", "recover seal"] {
         assert_rejected(line, &data, "has format 8");
     }
-    assert!(fs::read(cluster.disk(0).join("identity")).unwrap() == identity);
+    assert!(fs::read(cluster.files_directory(0).join("identity")).unwrap() == identity);
 }
 
 #[test]
@@ -182,7 +194,7 @@ fn client_or_peer_with_another_wire_version_receives_the_version_of_the_member()
 
 #[test]
 fn exports_are_imported() {
-    for dir in directories() {
+    for dir in feature_level_directories() {
         let cluster = Cluster::start(1, "");
         cluster.leader();
         cluster.ios(&["import", dir.join("export.jsonl").to_str().unwrap()]);
@@ -192,13 +204,16 @@ fn exports_are_imported() {
 
 #[test]
 fn configuration_files_keep_their_meaning() {
-    for dir in directories() {
+    for dir in feature_level_directories() {
         let file = dir.join("ios.toml");
         let mut show = Command::new(IOS);
         clean_environment(&mut show);
-        let shown = stdout(show.args(["config", "show"]).arg(&file));
+        let shown = stdout_of(show.args(["config", "show"]).arg(&file));
         let parse = |text: &str| serde_json::to_value(text.parse::<toml::Table>().unwrap()).unwrap();
-        assert_eq!(difference(&parse(&fs::read_to_string(file).unwrap()), &parse(&shown), true), None);
+        assert_eq!(
+            first_json_difference(&parse(&fs::read_to_string(file).unwrap()), &parse(&shown), Compare::Values),
+            None
+        );
     }
 }
 
@@ -221,7 +236,7 @@ fn requests_of_the_store_keep_their_replies_and_fingerprints() {
         let mut reply = Vec::new();
         let context =
             ApplyContext { index: Index(index), position: 0, log_time: Time(index), caller: caller.borrowed() };
-        store.set_time_of_day(UnixTime(1_800_000_000_000 + index), None);
+        store.set_wall_clock_time(UnixTime(1_800_000_000_000 + index), None);
         store.advance(&context);
         match kind {
             "write" => {
@@ -237,11 +252,11 @@ fn requests_of_the_store_keep_their_replies_and_fingerprints() {
 
 #[test]
 fn the_comparison_notices_changed_fields_and_allows_new_ones() {
-    let compare = |new, is_exact| difference(&json_values(r#"{"a":[{"b":1}]}"#), &json_values(new), is_exact);
-    assert_eq!(compare(r#"{"a":[{"b":1,"c":2}],"d":3}"#, true), None);
-    assert_eq!(compare(r#"{"a":[{"b":2}]}"#, false), None);
-    assert_eq!(compare(r#"{"a":[{"b":2}]}"#, true).unwrap(), "[].a[].b was 1, and is 2");
-    assert_eq!(compare(r#"{"a":[{"b":"1"}]}"#, false).unwrap(), "[].a[].b was 1, and is \"1\"");
-    assert_eq!(compare(r#"{"a":[{"c":1}]}"#, false).unwrap(), "[].a[].b is missing");
-    assert!(compare(r#"{"a":[]}"#, true).is_some());
+    let compare = |new, mode| first_json_difference(&json_values(r#"{"a":[{"b":1}]}"#), &json_values(new), mode);
+    assert_eq!(compare(r#"{"a":[{"b":1,"c":2}],"d":3}"#, Compare::Values), None);
+    assert_eq!(compare(r#"{"a":[{"b":2}]}"#, Compare::TypesOnly), None);
+    assert_eq!(compare(r#"{"a":[{"b":2}]}"#, Compare::Values).unwrap(), "[].a[].b was 1, and is 2");
+    assert_eq!(compare(r#"{"a":[{"b":"1"}]}"#, Compare::TypesOnly).unwrap(), "[].a[].b was 1, and is \"1\"");
+    assert_eq!(compare(r#"{"a":[{"c":1}]}"#, Compare::TypesOnly).unwrap(), "[].a[].b is missing");
+    assert!(compare(r#"{"a":[]}"#, Compare::Values).is_some());
 }

@@ -1,7 +1,9 @@
 //! Tests of the history, which records who changed a key and when. They cover `ios history`, `ios diff`, commands that
 //! take a time in place of a revision, and access through HTTP and the Rust client.
 
-use crate::fixture::{Cluster, assert_success, backups::restored, code_and_text, eventually, http::send_request};
+use crate::fixture::{
+    Cluster, assert_success, backups::restore_cluster, eventually, exit_code_and_output, http::send_request,
+};
 use iosdb_client::{Operation, Revision, Store, Transaction};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -16,9 +18,10 @@ fn authors_are_recorded_for_every_protocol_and_survive_compaction_and_restore() 
     let cluster = Cluster::start(3, "");
     let follower = cluster.client_address((cluster.leader() + 1) % 3);
     assert_success(&cluster.command(&["put", "k", "1"]).env("SUDO_USER", "ada").output().unwrap());
-    assert_eq!(send_request(follower, "PUT /keys/k", "User-Agent: curl/8\r\n", b"2").0, 200);
+    assert_eq!(send_request(follower, "PUT /keys/k", "User-Agent: curl/8\r\n", b"2").status, 200);
     assert_eq!(
-        send_request(follower, "POST /v3/kv/put", "User-Agent: root\r\n", br#"{"key": "aw==", "value": "Mw=="}"#).0,
+        send_request(follower, "POST /v3/kv/put", "User-Agent: root\r\n", br#"{"key": "aw==", "value": "Mw=="}"#)
+            .status,
         200
     );
     let changes = history(&cluster, &["k"]);
@@ -32,11 +35,11 @@ fn authors_are_recorded_for_every_protocol_and_survive_compaction_and_restore() 
     cluster.ios(&["put", "leased", "1", "--ttl", "2s"]);
     eventually("the lease expires", || history(&cluster, &["leased"])[0]["author"] == json!({"lease_expiry": true}));
     cluster.ios(&["compact", "6"]);
-    let (code, text) = code_and_text(&mut cluster.command(&["get", "k", "--at", "1h"]));
+    let (code, text) = exit_code_and_output(&mut cluster.command(&["get", "k", "--at", "1h"]));
     assert!(code == 4 && text.contains("the oldest time that can be read is 20"), "{text}");
     let file = cluster.config().with_file_name("history.backup");
     cluster.ios(&["backup", file.to_str().unwrap()]);
-    for cluster in [&cluster, &restored(1, &file, &[])] {
+    for cluster in [&cluster, &restore_cluster(1, &file, &[])] {
         let [last] = &history(cluster, &["k"])[..] else { panic!("only the last write is left") };
         assert_eq!((&last["time"], &last["author"]), (&changes[0]["time"], &changes[0]["author"]));
     }
@@ -65,7 +68,7 @@ fn commands_take_revisions_times_and_ages() {
     assert_eq!(history(&cluster, &["--prefix", "--from", time]).len(), 8);
     assert_eq!(["1h", "0s"].map(|age| cluster.ios(&["count", "--at", age])), ["0\n", "4\n"]);
     for (line, code) in [("history none", 3), ("diff --from 99", 4), ("diff --from 3 --to 2", 2), ("ls --at noon", 2)] {
-        assert_eq!(code_and_text(&mut cluster.command(&Vec::from_iter(line.split(' ')))).0, code, "{line}");
+        assert_eq!(exit_code_and_output(&mut cluster.command(&Vec::from_iter(line.split(' ')))).0, code, "{line}");
     }
 }
 
@@ -93,7 +96,7 @@ fn http_pages_through_the_history_newest_first() {
     ["put k abc", "put k xyz", "delete k"].iter().for_each(|line| _ = cluster.ios(&["txn", line]));
     let post = |name: &str, body: Value| -> Value {
         serde_json::from_slice(
-            &send_request(address, &format!("POST /v3/ios/{name}"), "", body.to_string().as_bytes()).2,
+            &send_request(address, &format!("POST /v3/ios/{name}"), "", body.to_string().as_bytes()).body,
         )
         .unwrap()
     };

@@ -1,9 +1,9 @@
 //! The HTTP interface of real members: health, keys and values, and text commands.
 
-pub use crate::fixture::http::{get, send_request};
+pub use crate::fixture::http::{HttpResponse, get, send_request};
 use crate::fixture::{
     Cluster, connect, eventually,
-    http::{exchange, split},
+    http::{exchange, status_and_body},
 };
 use rustix::process::Signal;
 use std::{
@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
-fn status(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> u16 {
-    send_request(address, line, headers, body).0
+fn response_status(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> u16 {
+    send_request(address, line, headers, body).status
 }
 
 /// Starts a one-member cluster and waits for it to lead. Returns the cluster and its HTTP address.
@@ -38,7 +38,7 @@ fn text_commands_give_the_same_responses_as_the_go_prototypes_client() {
     let line = "update B 2; get B; delete A";
     let post = format!("POST /request HTTP/1.0\r\nContent-Length: {}\r\n\r\n{line}", line.len());
     let response = exchange(address, post.as_bytes());
-    assert_eq!(split(&response), ok("OK; 2; OK\n"));
+    assert_eq!(status_and_body(&response), ok("OK; 2; OK\n"));
     assert!(response.contains("\r\nIos-Revision: "), "{response}");
     assert_eq!(cluster.ios(&["count"]), "2\n");
     assert_eq!(get(address, "/request/nonsense").0, 400);
@@ -66,15 +66,15 @@ fn garbage_and_slow_senders_block_no_other_client() {
         (b"POST /request HTTP/1.1\r\nHost: h\r\nContent-Length: 99999999\r\n\r\n", 413),
         (b"GET /request/get/%zz HTTP/1.0\r\n\r\n", 400),
     ] {
-        assert_eq!(split(&exchange(address, bytes)).0, code, "{}", String::from_utf8_lossy(bytes));
+        assert_eq!(status_and_body(&exchange(address, bytes)).0, code, "{}", String::from_utf8_lossy(bytes));
     }
     let oversized_request = [b"GET /".to_vec(), vec![b'a'; 200_000]].concat();
-    assert_eq!(split(&exchange(address, &oversized_request)).0, 431);
+    assert_eq!(status_and_body(&exchange(address, &oversized_request)).0, 431);
     sleep(Duration::from_millis(50));
     slow_socket.write_all(b"P/1.0\r\n\r\n").unwrap();
     let mut response = String::new();
     slow_socket.read_to_string(&mut response).unwrap();
-    assert_eq!(split(&response), (200, "ok\n".to_owned()));
+    assert_eq!(status_and_body(&response), (200, "ok\n".to_owned()));
 }
 
 #[test]
@@ -105,13 +105,13 @@ fn any_member_serves_any_request_and_clients_need_not_know_the_leader() {
     eventually("the followers are ready", || followers.iter().all(|address| get(*address, "/readyz").0 == 200));
     assert_eq!(get(followers[0], "/request/update/A/1"), (200, "OK\n".to_owned()));
     assert_eq!(get(followers[1], "/request/get/A"), (200, "1\n".to_owned()));
-    assert_eq!(status(followers[1], "PUT /keys/A", "", b"2"), 200);
+    assert_eq!(response_status(followers[1], "PUT /keys/A", "", b"2"), 200);
     assert_eq!(get(followers[0], "/keys/A"), (200, "2".to_owned()));
-    assert_eq!(status(followers[0], "DELETE /keys/A", "", b""), 200);
+    assert_eq!(response_status(followers[0], "DELETE /keys/A", "", b""), 200);
     assert_eq!(get(cluster.http_address(leader), "/keys/A").0, 404);
     // The leader dies: the next request waits until a new leader is elected.
     cluster.kill(leader);
-    assert_eq!(status(followers[0], "PUT /keys/B", "", b"3"), 200);
+    assert_eq!(response_status(followers[0], "PUT /keys/B", "", b"3"), 200);
     assert_eq!(get(followers[1], "/keys/B"), (200, "3".to_owned()));
 }
 
@@ -127,31 +127,32 @@ fn keys_and_values_may_contain_any_bytes() {
         ("/keys/empty", b""),
         ("/keys/end", b"a\r\n"),
     ] {
-        let (code, head, _) = send_request(address, &format!("PUT {path}"), "", value);
+        let HttpResponse { status: code, head, .. } = send_request(address, &format!("PUT {path}"), "", value);
         let revision = head.lines().find(|line| line.starts_with("Ios-Revision: ")).expect("a revision").to_owned();
         assert_eq!(code, 200, "{path}");
         assert_eq!(get(address, "/request/update/other/1").0, 200);
-        let (code, head, body) = send_request(address, &format!("GET {path}"), "", b"");
+        let HttpResponse { status: code, head, body } = send_request(address, &format!("GET {path}"), "", b"");
         assert!(code == 200 && body == value, "{path}: {head}");
         assert!(head.contains(&revision), "expected the revision of the key's last write: {head}");
         assert!(head.contains("\r\nContent-Type: application/octet-stream\r\n"), "{head}");
-        let (code, head, body) = send_request(address, &format!("HEAD {path}"), "", b"");
+        let HttpResponse { status: code, head, body } = send_request(address, &format!("HEAD {path}"), "", b"");
         assert!(code == 200 && body.is_empty(), "{path}");
         assert!(head.contains(&format!("\r\nContent-Length: {}\r\n", value.len())), "{head}");
-        assert_eq!(status(address, &format!("DELETE {path}"), "", b""), 200);
-        assert_eq!(status(address, &format!("GET {path}"), "", b""), 404);
+        assert_eq!(response_status(address, &format!("DELETE {path}"), "", b""), 200);
+        assert_eq!(response_status(address, &format!("GET {path}"), "", b""), 404);
     }
-    let (code, _, text) = send_request(address, "PUT /keys/a", "", &[&largest_value[..], b"x"].concat());
+    let HttpResponse { status: code, body: text, .. } =
+        send_request(address, "PUT /keys/a", "", &[&largest_value[..], b"x"].concat());
     assert_eq!((code, &text[..]), (413, &b"not done: 1572865 bytes are over the limit of 1572864\n"[..]));
-    assert_eq!(status(address, "PUT /keys/new", "If-None-Match: *\r\n", b"1"), 200);
-    assert_eq!(status(address, "PUT /keys/new", "If-None-Match: *\r\n", b"2"), 412);
+    assert_eq!(response_status(address, "PUT /keys/new", "If-None-Match: *\r\n", b"1"), 200);
+    assert_eq!(response_status(address, "PUT /keys/new", "If-None-Match: *\r\n", b"2"), 412);
     assert_eq!(cluster.ios(&["get", "new"]), "1\n");
 }
 
 #[test]
 fn trailing_newline_of_a_text_command_is_not_stored() {
     let (_cluster, address) = start_one_member();
-    assert_eq!(status(address, "POST /request", "", b"update C 1\r\n"), 200);
+    assert_eq!(response_status(address, "POST /request", "", b"update C 1\r\n"), 200);
     assert_eq!(get(address, "/keys/C"), (200, "1".to_owned()));
     assert_eq!(get(address, "/request/update/C/one%20two"), (200, "OK\n".to_owned()));
     assert_eq!(get(address, "/keys/C"), (200, "one two".to_owned()));
@@ -170,22 +171,26 @@ fn cross_site_browser_requests_are_rejected() {
         let head = |line: &str| format!("{line} HTTP/1.1\r\n{headers}Connection: close\r\n");
         let response =
             exchange(address, format!("{}Content-Length: 10\r\n\r\n{write}", head("POST /request")).as_bytes());
-        assert_eq!(split(&response).0, 403, "{headers}");
+        assert_eq!(status_and_body(&response).0, 403, "{headers}");
         let console_routes = ["GET /overview", "POST /v3/ios/history", "POST /v3/ios/undo"];
         for line in ["PUT /keys/C", "GET /keys/C", "GET /request/get/C"].into_iter().chain(console_routes) {
-            assert_eq!(split(&exchange(address, format!("{}\r\n", head(line)).as_bytes())).0, 403, "{line} {headers}");
+            assert_eq!(
+                status_and_body(&exchange(address, format!("{}\r\n", head(line)).as_bytes())).0,
+                403,
+                "{line} {headers}"
+            );
         }
     }
     assert_eq!(cluster.ios(&["count"]), "0\n");
     let same_origin = format!("Origin: http://{address}\r\n");
-    assert_eq!(status(address, "POST /request", &same_origin, write.as_bytes()), 200);
+    assert_eq!(response_status(address, "POST /request", &same_origin, write.as_bytes()), 200);
     // A program other than a browser sends no `Origin`, and may use any host name, such as a service name.
     let put = b"PUT /keys/D HTTP/1.1\r\nHost: ios.prod\r\nConnection: close\r\nContent-Length: 1\r\n\r\n1";
-    assert_eq!(split(&exchange(address, put)).0, 200);
+    assert_eq!(status_and_body(&exchange(address, put)).0, 200);
 }
 
 /// Checks that the next bytes from `socket` are `expected`.
-pub fn expect(socket: &mut TcpStream, expected: &str) {
+pub fn expect_bytes(socket: &mut TcpStream, expected: &str) {
     let mut received = vec![0; expected.len()];
     socket.read_exact(&mut received).unwrap();
     assert_eq!(String::from_utf8_lossy(&received), expected);
@@ -199,13 +204,13 @@ fn chunked_bodies_and_expect_continue_work() {
     let head =
         "PUT /keys/C HTTP/1.1\r\nHost: h\r\nAccept: */*\r\nTransfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n";
     socket.write_all(head.as_bytes()).unwrap();
-    expect(&mut socket, "HTTP/1.1 100 Continue\r\n\r\n");
+    expect_bytes(&mut socket, "HTTP/1.1 100 Continue\r\n\r\n");
     socket.write_all(b"4\r\none \r\n3\r\ntwo\r\n0\r\n\r\n").unwrap();
-    expect(&mut socket, "HTTP/1.1 200 OK\r\n");
+    expect_bytes(&mut socket, "HTTP/1.1 200 OK\r\n");
     assert_eq!(cluster.ios(&["get", "C"]), "one two\n");
     // Every HTTP server has to support absolute URLs and OPTIONS.
     assert_eq!(get(address, &format!("http://{address}/keys/C")), (200, "one two".to_owned()));
-    let (code, head, _) = send_request(address, "OPTIONS /keys/C", "", b"");
+    let HttpResponse { status: code, head, .. } = send_request(address, "OPTIONS /keys/C", "", b"");
     assert!(code == 200 && head.contains("\r\nAllow: GET, HEAD, PUT, DELETE, OPTIONS\r\n"), "{head}");
 }
 
@@ -220,7 +225,7 @@ fn idle_connections_do_not_block_health_and_metrics() {
         match number % 3 {
             0 => {
                 socket.write_all(b"GET /version HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
-                expect(&mut socket, "HTTP/1.1 200 OK\r\n");
+                expect_bytes(&mut socket, "HTTP/1.1 200 OK\r\n");
             }
             1 => socket.write_all(b"GET /livez HTT").unwrap(),
             _ => {}

@@ -24,7 +24,7 @@ fn stop(cluster: &mut Cluster, id: u8) {
 }
 
 /// The last file in `directory` that contains `text`, and the offset of `text` in that file.
-pub fn find(directory: &Path, text: &[u8]) -> (PathBuf, usize) {
+pub fn find_text_in_files(directory: &Path, text: &[u8]) -> (PathBuf, usize) {
     let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let found = files.filter_map(|path| {
         let offset = fs::read(&path).unwrap().windows(text.len()).position(|window| window == text)?;
@@ -52,7 +52,7 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
 
-    let (file, offset) = find(&cluster.disk(id).join("log"), b"a-value-to-be-found");
+    let (file, offset) = find_text_in_files(&cluster.files_directory(id).join("log"), b"a-value-to-be-found");
     let mut bytes = fs::read(&file).unwrap();
     // Corrupt redundant data first: the second copy of the segment's header is at offset 4096, and the first slot
     // at 8192.
@@ -76,7 +76,7 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
 
     cluster.start_member(id);
     eventually("a peer repairs the record", || {
-        cluster.status(id).is_some_and(|status| status.unknown == 0 && status.revision.0 == 4)
+        cluster.status(id).is_some_and(|status| status.unreadable_entries == 0 && status.revision.0 == 4)
     });
     stop(&mut cluster, id);
     assert_eq!(ios(&["fsck"], &data), (0, format!("{}: nothing is wrong\n", data.display())));
@@ -88,7 +88,7 @@ fn corrupted_files_beside_the_journal_are_reported_until_a_start_rewrites_them()
     cluster.ios(&["put", "A", "first"]);
     stop(&mut cluster, 0);
     for name in ["genesis", "metadata", "metadata.copy"] {
-        fs::write(cluster.disk(0).join(name), "nonsense").unwrap();
+        fs::write(cluster.files_directory(0).join(name), "nonsense").unwrap();
         let (code, text) = ios(&["fsck"], &cluster.data(0));
         assert!(code == 8 && text.contains(&format!("{name}: damaged")), "{code} {text}");
         // The member starts with a different setting, so it cannot rebuild the genesis file from its configuration and

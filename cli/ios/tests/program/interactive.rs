@@ -1,6 +1,6 @@
 //! The interactive client in a pipe and on a terminal, and single commands with their exit codes.
 
-use crate::fixture::{Cluster, IOS, TIMEOUT, assert_success, clean_environment, eventually, setsid};
+use crate::fixture::{Cluster, IOS, TIMEOUT, assert_success, clean_environment, eventually, setsid_path};
 use rustix::{
     process::{Pid, Signal, kill_process},
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
@@ -49,7 +49,7 @@ fn one_member_cluster() -> Cluster {
 }
 
 /// Runs a command with `lines` as its standard input. Returns its standard output and exit code.
-fn pipe(command: &mut Command, lines: &str) -> (String, Option<i32>) {
+fn run_with_stdin(command: &mut Command, lines: &str) -> (String, Option<i32>) {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
@@ -61,8 +61,8 @@ fn with_piped_input_only_the_responses_are_printed() {
     let cluster = one_member_cluster();
     let lines: String = TRANSCRIPT.iter().map(|(line, _)| format!("{line}\n")).collect();
     let expected_output: String = TRANSCRIPT.iter().map(|(_, response)| format!("{response}\n")).collect();
-    assert_eq!(pipe(&mut cluster.command(&[]), &lines), (expected_output, Some(2)));
-    let (stdout, code) = pipe(&mut cluster.command(&["repl"]), "count\nget B");
+    assert_eq!(run_with_stdin(&mut cluster.command(&[]), &lines), (expected_output, Some(2)));
+    let (stdout, code) = run_with_stdin(&mut cluster.command(&["repl"]), "count\nget B");
     assert_eq!((stdout.as_str(), code), ("2\n2\n", Some(0)), "the last line needs no newline");
 }
 
@@ -98,7 +98,7 @@ fn a_failed_line_of_piped_input_changes_the_exit_code() {
 fn the_transcript_in_a_terminal_has_greeting_prompt_and_responses() {
     let cluster = one_member_cluster();
     let mut terminal = Terminal::start(&cluster.command(&[]), cluster.root.path());
-    assert_eq!(screen(&terminal.expect("Enter command: ")), format!("{GREETING}Enter command: "));
+    assert_eq!(screen_text(&terminal.expect("Enter command: ")), format!("{GREETING}Enter command: "));
     for (line, response) in TRANSCRIPT {
         terminal.type_in(&format!("{line}\r"));
         terminal.expect(&format!("{line}\n{response}\nEnter command: "));
@@ -140,7 +140,7 @@ fn undo_asks_for_confirmation_and_keeps_writes_made_during_the_prompt() {
 #[test]
 fn undo_in_the_interactive_client_reuses_the_login_and_prompts_on_the_terminal() {
     let cluster = one_member_cluster();
-    assert_eq!(pipe(&mut cluster.command(&["user", "add", "root"]), "secret\n").1, Some(0));
+    assert_eq!(run_with_stdin(&mut cluster.command(&["user", "add", "root"]), "secret\n").1, Some(0));
     cluster.ios(&["auth", "enable"]);
     let mut terminal = Terminal::start(&cluster.command(&["--user", "root", "--timeout", "15s"]), cluster.root.path());
     terminal.expect("Password: ");
@@ -158,7 +158,7 @@ fn undo_in_the_interactive_client_reuses_the_login_and_prompts_on_the_terminal()
 #[test]
 fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
     let cluster = one_member_cluster();
-    let run = |line: &str| pipe(&mut cluster.command(&["--timeout", "15s"]), line);
+    let run = |line: &str| run_with_stdin(&mut cluster.command(&["--timeout", "15s"]), line);
     for (line, expected_text) in [
         ("status", "leader"),
         ("ios member list", "LAST HEARD"),
@@ -312,7 +312,7 @@ impl Terminal {
             File::options().read(true).write(true).open(path).unwrap()
         };
         // `setsid --ctty` makes the pseudo-terminal the child's controlling terminal, so that Ctrl-C sends a signal.
-        let mut session = Command::new(setsid());
+        let mut session = Command::new(setsid_path());
         session.arg("--ctty").arg(command.get_program()).args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {
@@ -344,7 +344,7 @@ impl Terminal {
     fn expect(&mut self, text: &str) -> Vec<u8> {
         let started_at = Instant::now();
         loop {
-            let screen = screen(&self.recorded_output);
+            let screen = screen_text(&self.recorded_output);
             if screen.contains(text) {
                 return std::mem::take(&mut self.recorded_output);
             }
@@ -366,7 +366,7 @@ impl Drop for Terminal {
 
 /// The text that a terminal would show. Supports only the control sequences that the line editor uses: moving the
 /// cursor within the last line, and erasing everything from the cursor onwards.
-fn screen(bytes: &[u8]) -> String {
+fn screen_text(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let mut lines: Vec<Vec<char>> = vec![Vec::new()];
     let mut column = 0;

@@ -3,9 +3,9 @@
 use crate::{
     fixture::{
         Cluster,
-        http::{get, send_request},
+        http::{HttpResponse, get, send_request},
     },
-    http::expect,
+    http::expect_bytes,
 };
 use iosdb_client::driver::query_status;
 use iosdb_core::Nanos;
@@ -15,7 +15,8 @@ use std::{
 };
 
 fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
-    let (status, _, response) = send_request(address, &format!("POST {path}"), "", body.as_bytes());
+    let HttpResponse { status, body: response, .. } =
+        send_request(address, &format!("POST {path}"), "", body.as_bytes());
     (status, String::from_utf8(response).unwrap())
 }
 
@@ -60,7 +61,7 @@ fn json_watch_streams_events_as_they_happen() {
     let mut watch = TcpStream::connect(cluster.etcd_address(0)).unwrap();
     let body = r#"{"create_request": {"key": "YQ=="}}"#;
     write!(watch, "POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
-    expect(&mut watch, "HTTP/1.1 200 OK\r\n");
+    expect_bytes(&mut watch, "HTTP/1.1 200 OK\r\n");
     let mut received = String::new();
     let mut wait_for = |text: &str| {
         while !received.contains(text) {

@@ -1,7 +1,7 @@
 //! The key-value commands against a real member: values may contain any bytes, long lists are complete, and all
 //! examples in the help work.
 
-use crate::fixture::{Cluster, TIMEOUT, assert_success, connect};
+use crate::fixture::{Cluster, TIMEOUT, TextOutput, assert_success, connect, decode_output};
 use std::{
     fs::{self, File},
     io::{BufRead, BufReader, Read, Write},
@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Enough keys that listing them takes more than two replies.
-const KEYS: usize = 100_000;
+const KEY_COUNT: usize = 100_000;
 
 fn one_member_cluster() -> Cluster {
     let cluster = Cluster::start(1, "");
@@ -30,15 +30,13 @@ fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
     })
 }
 
-/// The standard output, standard error and exit code of a command.
-fn ios(cluster: &Cluster, arguments: &[&str]) -> (String, String, i32) {
-    let Output { stdout, stderr, status } = run(cluster, arguments, b"");
-    (String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap(), status.code().unwrap())
+fn ios(cluster: &Cluster, arguments: &[&str]) -> TextOutput {
+    decode_output(run(cluster, arguments, b""))
 }
 
-/// Writes [`KEYS`] keys from `k00000` upwards, a thousand per line of piped input.
-fn fill(cluster: &Cluster) {
-    let keys: Vec<String> = (0..KEYS).map(|key| format!("put k{key:05} {key}")).collect();
+/// Writes [`KEY_COUNT`] keys from `k00000` upwards, a thousand per line of piped input.
+fn write_keys(cluster: &Cluster) {
+    let keys: Vec<String> = (0..KEY_COUNT).map(|key| format!("put k{key:05} {key}")).collect();
     let lines: String = keys.chunks(1000).map(|keys| keys.join("; ") + "\n").collect();
     assert_success(&run(cluster, &[], lines.as_bytes()));
 }
@@ -58,15 +56,21 @@ fn binary_values_round_trip_through_files_and_pipes() {
         assert_eq!(run(&cluster, &["get", key], b"").stdout, [&bytes[..], b"\n"].concat());
         assert_eq!(run(&cluster, &["repl"], format!("get {key}").as_bytes()).stdout, [&bytes[..], b"\n"].concat());
     }
-    assert_eq!(ios(&cluster, &["get", "nothing", "--raw"]), (String::new(), String::new(), 0));
-    assert_eq!(ios(&cluster, &["get", "none", "--raw"]), (String::new(), "key not found\n".to_owned(), 3));
+    assert_eq!(
+        ios(&cluster, &["get", "nothing", "--raw"]),
+        TextOutput { stdout: String::new(), stderr: String::new(), code: 0 }
+    );
+    assert_eq!(
+        ios(&cluster, &["get", "none", "--raw"]),
+        TextOutput { stdout: String::new(), stderr: "key not found\n".to_owned(), code: 3 }
+    );
 
     fs::write(&file, vec![0; (3 << 19) + 1]).unwrap();
-    let (_, stderr, code) = ios(&cluster, &["put", "file", "--file", name]);
+    let TextOutput { stderr, code, .. } = ios(&cluster, &["put", "file", "--file", name]);
     assert!(stderr.contains("over the limit of 1572864") && code == 4, "{stderr}");
-    let (_, stderr, code) = ios(&cluster, &["put", "file", "--file", "/nowhere"]);
+    let TextOutput { stderr, code, .. } = ios(&cluster, &["put", "file", "--file", "/nowhere"]);
     assert!(stderr.contains("cannot read /nowhere: No such file") && code == 1, "{stderr}");
-    let (_, stderr, code) = ios(&cluster, &["put", "file", "-"]);
+    let TextOutput { stderr, code, .. } = ios(&cluster, &["put", "file", "-"]);
     assert!(stderr.contains("--file -") && code == 2, "{stderr}");
     assert_eq!(run(&cluster, &["get", "file", "--raw"], b"").stdout, bytes);
 }
@@ -95,15 +99,15 @@ fn failure_to_write_to_standard_output_is_an_error() {
 #[test]
 fn list_longer_than_a_reply_is_complete_in_every_interface() {
     let cluster = one_member_cluster();
-    fill(&cluster);
-    let expected: String = (0..KEYS).map(|key| format!("k{key:05}, {key}\n")).collect();
-    let (listing, stderr, code) = ios(&cluster, &["ls"]);
+    write_keys(&cluster);
+    let expected: String = (0..KEY_COUNT).map(|key| format!("k{key:05}, {key}\n")).collect();
+    let TextOutput { stdout: listing, stderr, code } = ios(&cluster, &["ls"]);
     assert!(listing == expected && stderr.is_empty() && code == 0, "{} bytes, {stderr}", listing.len());
     let piped = run(&cluster, &[], b"print\n").stdout;
     assert!(piped == (expected + "\n").into_bytes(), "{} bytes", piped.len());
     let json: serde_json::Value = serde_json::from_str(&cluster.ios(&["ls", "--json"])).unwrap();
-    assert_eq!((json["pairs"].as_array().unwrap().len(), &json["more"]), (KEYS, &false.into()));
-    assert_eq!(json["pairs"][KEYS - 1]["value"], (KEYS - 1).to_string());
+    assert_eq!((json["pairs"].as_array().unwrap().len(), &json["more"]), (KEY_COUNT, &false.into()));
+    assert_eq!(json["pairs"][KEY_COUNT - 1]["value"], (KEY_COUNT - 1).to_string());
 
     // If `print` shares a request with other commands, it prints only the first page, and then an error.
     let output = run(&cluster, &[], b"count; print\n");
@@ -114,22 +118,26 @@ fn list_longer_than_a_reply_is_complete_in_every_interface() {
     http.write_all(b"GET /request/print HTTP/1.0\r\n\r\n").unwrap();
     let mut response = String::new();
     http.read_to_string(&mut response).unwrap();
-    let is_complete = response.lines().filter(|line| line.starts_with('k')).count() == KEYS;
+    let is_complete = response.lines().filter(|line| line.starts_with('k')).count() == KEY_COUNT;
     assert!(is_complete || !response.split(' ').nth(1).unwrap().starts_with('2'), "{:.200}", response);
 }
 
 #[test]
 fn lists_counts_and_deletions_are_limited_to_a_prefix() {
     let cluster = one_member_cluster();
-    fill(&cluster);
+    write_keys(&cluster);
     let check = |arguments: &[&str], expected: &str| {
-        assert_eq!(ios(&cluster, arguments), (expected.to_owned(), String::new(), 0), "{arguments:?}");
+        assert_eq!(
+            ios(&cluster, arguments),
+            TextOutput { stdout: expected.to_owned(), stderr: String::new(), code: 0 },
+            "{arguments:?}"
+        );
     };
     check(
         &["ls", "--prefix", "k0000", "--keys-only", "--limit", "10"],
         &(0..10).map(|k| format!("k0000{k}\n")).collect::<String>(),
     );
-    let (listing, stderr, code) = ios(&cluster, &["ls", "--limit", "2"]);
+    let TextOutput { stdout: listing, stderr, code } = ios(&cluster, &["ls", "--limit", "2"]);
     assert_eq!(
         (&*listing, &*stderr, code),
         ("k00000, 0\nk00001, 1\n", "more keys follow; raise --limit to see them\n", 0)
@@ -137,11 +145,11 @@ fn lists_counts_and_deletions_are_limited_to_a_prefix() {
     check(&["count", "--prefix", "k"], "100000\n");
     check(&["count", "--prefix", "k01"], "1000\n");
     check(&["count", "--prefix", "x"], "0\n");
-    let (count, stderr, code) = ios(&cluster, &["delete", "--prefix", "k1"]);
+    let TextOutput { stdout: count, stderr, code } = ios(&cluster, &["delete", "--prefix", "k1"]);
     assert!(count == "10000\n" && stderr.ends_with(" --deleted --prefix=k1\n") && code == 0, "{count}{stderr}");
     check(&["count"], "90000\n");
     check(&["delete", "--prefix", "x"], "0\n");
-    let (_, stderr, code) = ios(&cluster, &["delete", "--prefix", ""]);
+    let TextOutput { stderr, code, .. } = ios(&cluster, &["delete", "--prefix", ""]);
     assert!(stderr.contains("ios delete --all") && code == 2, "{stderr}");
     assert_eq!(cluster.ios(&["delete", "--all"]), "90000\n");
     check(&["ls"], "");
@@ -150,7 +158,7 @@ fn lists_counts_and_deletions_are_limited_to_a_prefix() {
 #[test]
 fn paginated_list_is_consistent() {
     let cluster = one_member_cluster();
-    fill(&cluster);
+    write_keys(&cluster);
     let mut writer = cluster.command(&[]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut lines = writer.stdin.take().unwrap();
     // The key `a` is on the first page of the list, and `z` on the last. One request increments both, so they always
@@ -158,7 +166,7 @@ fn paginated_list_is_consistent() {
     let writer_thread = std::thread::spawn(move || while lines.write_all(b"incr a; incr z\n").is_ok() {});
     let mut seen_values = Vec::new();
     while seen_values.len() < 3 {
-        let (stdout, stderr, code) = ios(&cluster, &["ls"]);
+        let TextOutput { stdout, stderr, code } = ios(&cluster, &["ls"]);
         assert_eq!((code, &stderr[..]), (0, ""));
         let value = |key: &str| stdout.lines().find_map(|line| line.strip_prefix(key)).map(str::to_owned);
         assert_eq!(value("a, "), value("z, "));
@@ -174,10 +182,10 @@ fn paginated_list_is_consistent() {
 fn cas_absent_creates_a_key_only_once() {
     let cluster = one_member_cluster();
     let create = |value| ios(&cluster, &["cas", "--absent", "lock", value]);
-    assert_eq!(create("me"), ("true\n".to_owned(), String::new(), 0));
+    assert_eq!(create("me"), TextOutput { stdout: "true\n".to_owned(), stderr: String::new(), code: 0 });
     let stderr = "not written: the key exists, since revision 2\n".to_owned();
-    assert_eq!(create("you"), ("false\n".to_owned(), stderr, 3));
-    assert_eq!(ios(&cluster, &["get", "lock"]).0, "me\n");
+    assert_eq!(create("you"), TextOutput { stdout: "false\n".to_owned(), stderr, code: 3 });
+    assert_eq!(ios(&cluster, &["get", "lock"]).stdout, "me\n");
 }
 
 #[test]
@@ -232,10 +240,10 @@ fn prefix_works_as_a_flag_or_with_a_value_and_an_empty_prefix_deletes_nothing() 
     let run =
         |line: &str| ios(&cluster, &line.split(' ').map(|argument| argument.trim_matches('\'')).collect::<Vec<_>>());
     for line in ["del --prefix", "del '' --prefix", "del --prefix=", "del --prefix=true", "del a --prefix=b"] {
-        let (_, stderr, code) = run(line);
+        let TextOutput { stderr, code, .. } = run(line);
         assert!(code == 2 && stderr.contains("prefix"), "{line}: {stderr}");
     }
-    assert_eq!(ios(&cluster, &["txn", "delete --prefix ''"]).2, 2);
+    assert_eq!(ios(&cluster, &["txn", "delete --prefix ''"]).code, 2);
     for (line, expected) in [
         ("get a/ --prefix", "a/1, x\na/2, y\n"),
         ("get --prefix a/ --keys-only", "a/1\na/2\n"),
@@ -254,7 +262,7 @@ fn prefix_works_as_a_flag_or_with_a_value_and_an_empty_prefix_deletes_nothing() 
         ("rm --prefix=b", "1\n"),
         ("dbsize", "1\n"),
     ] {
-        let (stdout, stderr, code) = run(line);
+        let TextOutput { stdout, stderr, code } = run(line);
         assert_eq!((stdout, code), (expected.into(), 0), "{line}: {stderr}");
     }
     for line in ["watch a/ --prefix --rev 1", "watch --prefix a/ --rev 1", "watch --prefix --rev 1"] {

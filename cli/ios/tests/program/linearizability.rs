@@ -5,7 +5,7 @@ use crate::fixture::{Cluster, TIMEOUT, eventually};
 use iosdb_checker::{
     Verdict, check,
     history::{
-        self, CommandReply, Data, History, LeftOut, StoreCommand,
+        self, CommandReply, Data, History, LeftOutChanges, StoreCommand,
         store::{self, encode_request},
     },
 };
@@ -73,7 +73,7 @@ fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
 
     let lost_keys: Vec<&String> = acknowledged_keys.iter().filter(|key| !final_keys.contains(key)).collect();
     assert!(lost_keys.is_empty(), "acknowledged writes were lost: {lost_keys:?}");
-    let done = assert_linearizable(&History::merge(histories, &LeftOut::default()));
+    let done = assert_linearizable(&History::merge(histories, &LeftOutChanges::default()));
     let durable = acknowledged_keys.len();
     assert!(done > 500 && durable > 50, "too few operations: {done} done, {durable} durable keys");
     println!("{durable} durable keys, in {:?}", started_at.elapsed());
@@ -187,14 +187,17 @@ impl Worker {
     }
 
     fn pick_request(&mut self) -> Vec<StoreCommand> {
-        let key: Data = format!("k{}", self.random(5)).as_str().into();
+        let key: Data = format!("k{}", self.random_below(5)).as_str().into();
         let value: Data = format!("{}-{}", self.number, self.request_count).as_str().into();
-        match self.random(20) {
+        match self.random_below(20) {
             0..7 => vec![StoreCommand::Get { key }],
             7..12 => vec![StoreCommand::Put { key, value }],
             12..15 => {
-                let expected =
-                    format!("{}-{}", self.random(CLIENTS), self.request_count.saturating_sub(self.random(5)));
+                let expected = format!(
+                    "{}-{}",
+                    self.random_below(CLIENTS),
+                    self.request_count.saturating_sub(self.random_below(5))
+                );
                 vec![StoreCommand::Cas { key, expected: Some(expected.as_str().into()), value }]
             }
             15 => vec![StoreCommand::Delete { key }],
@@ -226,7 +229,7 @@ impl Worker {
     }
 
     /// A pseudo-random number below `limit`, from a linear congruential generator with the constants of Knuth's MMIX.
-    fn random(&mut self, limit: u64) -> u64 {
+    fn random_below(&mut self, limit: u64) -> u64 {
         self.rng_state = self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.rng_state >> 33) % limit
     }

@@ -65,7 +65,7 @@ pub fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
 }
 
 /// Runs a command to completion, and returns its exit code and standard error.
-pub fn outcome(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
+pub fn exit_code_and_stderr(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     let mut running = RunningCommand::start(cluster, arguments);
     (running.exit_code().expect("the command is not killed by a signal"), running.stderr())
 }
@@ -85,7 +85,7 @@ fn stdout_of(cluster: &Cluster, arguments: &[&str]) -> String {
 }
 
 /// Starts a one-member cluster. Also returns the path of a scratch file for commands to write to.
-pub fn one_member() -> (Cluster, PathBuf) {
+pub fn start_one_member() -> (Cluster, PathBuf) {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let file = cluster.root.path().join("written");
@@ -98,7 +98,7 @@ fn file_size(file: &PathBuf) -> u64 {
 
 #[test]
 fn lock_passes_a_token_to_its_command_and_returns_the_exit_code() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let echo = |name: &str| stdout_of(&cluster, &["lock", "job", "--", "sh", "-c", &format!("echo ${name}")]);
     let token = || echo("IOS_LOCK_TOKEN").trim().parse::<u64>().unwrap();
     assert!(token() < token());
@@ -111,7 +111,7 @@ fn lock_passes_a_token_to_its_command_and_returns_the_exit_code() {
 
 #[test]
 fn command_of_a_killed_or_suspended_holder_has_exited_when_the_next_holder_starts() {
-    let (cluster, file) = one_member();
+    let (cluster, file) = start_one_member();
     for signal in [Signal::KILL, Signal::STOP] {
         let _ = fs::remove_file(&file);
         let write = format!("while :; do echo >> {}; sleep 0.01; done", file.display());
@@ -127,7 +127,7 @@ fn command_of_a_killed_or_suspended_holder_has_exited_when_the_next_holder_start
 
 #[test]
 fn lock_wait_times_out() {
-    let (cluster, file) = one_member();
+    let (cluster, file) = start_one_member();
     let script = format!("echo > {}; sleep 60", file.display());
     let mut holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
     eventually("the lock is held", || file_size(&file) > 0);
@@ -140,7 +140,7 @@ fn lock_wait_times_out() {
 
 #[test]
 fn sigterm_terminates_a_suspended_command() {
-    let (cluster, file) = one_member();
+    let (cluster, file) = start_one_member();
     let script = format!("echo $$ > {}; kill -STOP 0; sleep 60", file.display());
     let mut holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
     eventually("the command is stopped", || {
@@ -155,7 +155,7 @@ fn sigterm_terminates_a_suspended_command() {
 
 #[test]
 fn command_is_terminated_when_its_lock_is_lost() {
-    let (cluster, file) = one_member();
+    let (cluster, file) = start_one_member();
     let script = format!("echo > {}; sleep 60", file.display());
     let mut holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
     eventually("the lock is held", || file_size(&file) > 0);
@@ -165,7 +165,7 @@ fn command_is_terminated_when_its_lock_is_lost() {
 
 #[test]
 fn leader_command_prints_the_winners_value_and_a_semaphore_has_several_holders() {
-    let (cluster, file) = one_member();
+    let (cluster, file) = start_one_member();
     assert_eq!(RunningCommand::start(&cluster, &["leader", "scheduler"]).exit_code(), Some(3));
     let _leader = RunningCommand::start(&cluster, &["elect", "scheduler", "host-1", "--", "sleep", "60"]);
     eventually("there is a leader", || {
@@ -180,19 +180,21 @@ fn leader_command_prints_the_winners_value_and_a_semaphore_has_several_holders()
 
 #[test]
 fn held_lock_and_unreachable_cluster_have_different_exit_codes() {
-    let (mut cluster, _) = one_member();
+    let (mut cluster, _) = start_one_member();
     let attempts = [&["--try"][..], &["--wait", "0s"], &["--wait", "1ms"]];
     let codes = |cluster: &Cluster, timeout: &str| {
-        attempts
-            .map(|wait| outcome(cluster, &[&["lock", "job", "--timeout", timeout], wait, &["--", "true"]].concat()).0)
+        attempts.map(|wait| {
+            exit_code_and_stderr(cluster, &[&["lock", "job", "--timeout", timeout], wait, &["--", "true"]].concat()).0
+        })
     };
     assert_eq!(codes(&cluster, "15s"), [0; 3]);
     let _holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
     assert_eq!(codes(&cluster, "15s"), [9; 3]);
-    let result = outcome(&cluster, &["lock", "job", "--try", "--conflict-exit-code", "75", "--", "true"]);
+    let result = exit_code_and_stderr(&cluster, &["lock", "job", "--try", "--conflict-exit-code", "75", "--", "true"]);
     assert_eq!(result, (75, String::new()));
-    let result = outcome(&cluster, &["lock", "job", "--wait", "100ms", "--conflict-exit-code", "0", "--", "true"]);
+    let result =
+        exit_code_and_stderr(&cluster, &["lock", "job", "--wait", "100ms", "--conflict-exit-code", "0", "--", "true"]);
     assert_eq!(result, (0, String::new()));
     let mut waiter =
         RunningCommand::start(&cluster, &["lock", "job", "--wait", "3s", "--timeout", "200ms", "--", "true"]);
@@ -204,7 +206,7 @@ fn held_lock_and_unreachable_cluster_have_different_exit_codes() {
 
 #[test]
 fn a_job_runs_once_per_period_and_failed_runs_do_not_count() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let start = |period, script| {
         RunningCommand::start(&cluster, &["lock", "job", "--once-per", period, "--", "sh", "-c", script])
     };
@@ -215,7 +217,11 @@ fn a_job_runs_once_per_period_and_failed_runs_do_not_count() {
     let mut codes = hosts.each_mut().map(|host| host.exit_code().unwrap());
     codes.sort_unstable();
     assert_eq!((codes, wait_for_lines(&cluster, "runs", 1).len()), ([0, 3, 3], 1));
-    assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 0, "a finished run holds no lock");
+    assert_eq!(
+        exit_code_and_stderr(&cluster, &["lock", "job", "--try", "--", "true"]).0,
+        0,
+        "a finished run holds no lock"
+    );
     let hint = hosts.iter().map(RunningCommand::stderr).find(|text| text.contains("not run")).unwrap();
     cluster.ios(&["delete", hint.split_once("ios delete ").unwrap().1.trim()]);
     assert_eq!(start("500ms", "true").exit_code(), Some(0));
@@ -224,18 +230,18 @@ fn a_job_runs_once_per_period_and_failed_runs_do_not_count() {
 
 #[test]
 fn a_shorter_period_applies_at_once() {
-    let (cluster, _) = one_member();
-    let code = |period| outcome(&cluster, &["lock", "job", "--once-per", period, "--", "true"]).0;
+    let (cluster, _) = start_one_member();
+    let code = |period| exit_code_and_stderr(&cluster, &["lock", "job", "--once-per", period, "--", "true"]).0;
     assert_eq!((code("7d"), code("1d")), (0, 3));
     eventually("the shorter period is over", || code("200ms") == 0);
 }
 
 #[test]
 fn lock_value_identifies_the_holder_but_omits_the_arguments_of_its_command() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     for arguments in [&["lock", "job"][..], &["semaphore", "pool", "--permits", "2"]] {
         let holder = RunningCommand::start(&cluster, &[arguments, &["--", "sh", "-c", "sleep 60", "secret"]].concat());
-        eventually("the lock or permit is held", || outcome(&cluster, &["leader", arguments[1]]).0 == 0);
+        eventually("the lock or permit is held", || exit_code_and_stderr(&cluster, &["leader", arguments[1]]).0 == 0);
         let text = cluster.ios(&["leader", arguments[1]]);
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!((&value["pid"], &value["program"]), (&holder.0.id().into(), &"sh".into()));
@@ -246,29 +252,29 @@ fn lock_value_identifies_the_holder_but_omits_the_arguments_of_its_command() {
 
 #[test]
 fn mismatched_permit_count_is_an_error() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let script = "echo > held; sleep 60";
     let _holder = RunningCommand::start(&cluster, &["semaphore", "x", "--permits", "1", "--", "sh", "-c", script]);
     wait_for_lines(&cluster, "held", 1);
-    let (code, error) = outcome(&cluster, &["semaphore", "x", "--permits", "5", "--", "true"]);
+    let (code, error) = exit_code_and_stderr(&cluster, &["semaphore", "x", "--permits", "5", "--", "true"]);
     assert!(code == 4 && error.contains("permits is 1 for the holder"), "{code}: {error}");
 }
 
 #[test]
 fn lock_name_that_is_a_prefix_of_other_keys_is_rejected_without_hint_to_delete_them() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     cluster.ios(&["put", "deploy/version", "7"]);
     for arguments in [&["lock", "deploy", "--", "true"][..], &["leader", "deploy"]] {
-        let (code, error) = outcome(&cluster, arguments);
+        let (code, error) = exit_code_and_stderr(&cluster, arguments);
         assert!(code == 4 && error.contains("\"deploy.lock\"") && !error.contains("delete"), "{code}: {error}");
     }
-    assert_eq!(outcome(&cluster, &["lock", "deploy.lock", "--", "true"]).0, 0);
+    assert_eq!(exit_code_and_stderr(&cluster, &["lock", "deploy.lock", "--", "true"]).0, 0);
     assert_eq!(cluster.ios(&["get", "deploy/version"]), "7\n");
 }
 
 #[test]
 fn elections_page_transcripts_match() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let mut candidates = Vec::new();
     let (_, section) = include_str!("../../../../docs/recipes/locks.md").split_once("## Elections").unwrap();
     for (command, expected_output) in transcript(section) {

@@ -4,14 +4,14 @@
 use crate::fixture::{
     Cluster, IOS, Process, eventually,
     members::{members_with_role, voters},
-    shell, unique_loopback_address,
+    spawn_shell, unique_loopback_address,
 };
 use iosdb_core::message::ReportedRole;
 use iosdb_server::Directory;
 use std::fs;
 
 /// Stops a follower and deletes its data. Returns the ids of that follower and of the leader.
-pub fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
+pub fn lose_follower_disk(cluster: &mut Cluster) -> (u8, u8) {
     let leader = cluster.leader();
     let lost = (leader + 1) % 3;
     cluster.kill(lost);
@@ -33,8 +33,8 @@ pub fn assert_both_vote(cluster: &mut Cluster, lost: u8, leader: u8) {
 fn one_command_replaces_a_lost_disk() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
-    let (lost, leader) = lose_follower(&mut cluster);
-    cluster.start_new_disk(lost, &["--replace"]);
+    let (lost, leader) = lose_follower_disk(&mut cluster);
+    cluster.start_with_empty_data(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
     assert_eq!((voters(&cluster), members_with_role(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
     assert_both_vote(&mut cluster, lost, leader);
@@ -44,11 +44,11 @@ fn one_command_replaces_a_lost_disk() {
 fn a_replacement_continues_after_a_restart() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
-    let (lost, _) = lose_follower(&mut cluster);
-    cluster.start_new_disk(lost, &[]);
+    let (lost, _) = lose_follower_disk(&mut cluster);
+    cluster.start_with_empty_data(lost, &[]);
     eventually("the new disk is a learner", || members_with_role(&cluster, &["learner"]) == [lost]);
     cluster.kill(lost);
-    cluster.start_new_disk(lost, &["--replace"]);
+    cluster.start_with_empty_data(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
     eventually("the disk is no longer joining", || !Directory::is_joining(&cluster.data(lost)));
 }
@@ -61,12 +61,12 @@ fn replaced_disk_does_not_request_to_become_a_voter_again() {
     let old_data = cluster.root.path().join("old");
     cluster.kill(id);
     fs::rename(cluster.data(id), &old_data).unwrap();
-    cluster.start_new_disk(id, &["--replace"]);
+    cluster.start_with_empty_data(id, &["--replace"]);
     eventually("the new disk votes", || cluster.log(id).contains("which may be destroyed"));
     cluster.kill(id);
     fs::remove_dir_all(cluster.data(id)).unwrap();
     fs::rename(&old_data, cluster.data(id)).unwrap();
-    cluster.start_new_disk(id, &["--replace"]);
+    cluster.start_with_empty_data(id, &["--replace"]);
     assert_eq!(cluster.wait(id), Some(0), "the old disk learns of its removal, and the member stops");
     assert_eq!(cluster.log(id).matches("which may be destroyed").count(), 1);
 }
@@ -88,10 +88,10 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
     };
     assert!(suggested_command().starts_with(IOS));
     fs::rename(&saved_data, cluster.data(lost)).unwrap();
-    fs::write(cluster.disk(lost).join("identity"), "damaged").unwrap();
+    fs::write(cluster.files_directory(lost).join("identity"), "damaged").unwrap();
     assert!(suggested_command().starts_with("mv "));
-    fs::remove_file(cluster.disk(lost).join("identity")).unwrap();
-    let _replacement = shell(&suggested_command());
+    fs::remove_file(cluster.files_directory(lost).join("identity")).unwrap();
+    let _replacement = spawn_shell(&suggested_command());
     eventually("the new disk votes", || {
         cluster.status(lost).is_some_and(|status| status.role == ReportedRole::Follower)
     });
@@ -101,14 +101,14 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
 fn an_operator_decides_when_a_new_disk_becomes_a_voter() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
-    let (lost, leader) = lose_follower(&mut cluster);
+    let (lost, leader) = lose_follower_disk(&mut cluster);
     let id = lost.to_string();
     let replace = |cluster: &Cluster| cluster.command(&["member", "replace", &id]).output().unwrap();
     let output = replace(&cluster);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     let command = format!("ios serve --id {id} --config FILE --data DIR --join HOST:PORT");
     assert!(output.status.code() == Some(4) && stderr.contains(&command), "{stderr}");
-    cluster.start_new_disk(lost, &[]);
+    cluster.start_with_empty_data(lost, &[]);
     eventually("the new disk is a learner", || members_with_role(&cluster, &["learner"]) == [lost]);
     assert_eq!(cluster.status(lost).unwrap().role, ReportedRole::Learner);
     eventually("the new disk has caught up", || replace(&cluster).status.success());
@@ -135,7 +135,7 @@ fn a_disk_that_is_in_use_is_not_replaced() {
 fn a_formatted_directory_at_another_address_is_told_how_to_replace_the_disk() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
-    let (lost, _) = lose_follower(&mut cluster);
+    let (lost, _) = lose_follower_disk(&mut cluster);
     let old_address = cluster.peer_address(lost).to_string();
     let new_address = format!("{}:7100", unique_loopback_address());
     cluster.edit_config(|text| text.replace(&old_address, &new_address));

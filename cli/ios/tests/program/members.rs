@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, eventually,
-    members::{join, voters},
+    members::{join_as_learner, voters},
 };
 use iosdb_client::Store;
 use std::{
@@ -50,7 +50,7 @@ impl Load {
 }
 
 /// The DISK column of the table that `ios member ls` prints.
-pub fn disks(table: &str) -> Vec<String> {
+pub fn disk_column(table: &str) -> Vec<String> {
     table.lines().skip(1).filter_map(|row| row.split_whitespace().nth(1)).map(str::to_owned).collect()
 }
 
@@ -59,7 +59,7 @@ fn doctor(cluster: &Cluster) -> String {
 }
 
 /// The exit code and the message of a command that fails.
-fn rejection(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
+fn run_expecting_failure(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     let output = cluster.command(arguments).args(["--timeout", "1500ms"]).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
@@ -68,7 +68,7 @@ fn rejection(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
 fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
     let mut cluster = Cluster::start_with_default_segments(3, "");
     let load = Load::start(&cluster);
-    assert_eq!([join(&mut cluster), join(&mut cluster)], [3, 4]);
+    assert_eq!([join_as_learner(&mut cluster), join_as_learner(&mut cluster)], [3, 4]);
     eventually("doctor advises adding n3", || doctor(&cluster).contains("ios member add 3 --endpoints"));
     assert!(cluster.ios(&["member", "add", "3", "4"]).contains("n4 is a member now"));
     assert!(cluster.ios(&["member", "add", "3"]).contains("n3 is a member already"));
@@ -100,7 +100,7 @@ fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
     // `ios recover` must notice a running member even if the configuration file does not list it.
     cluster.kill(3);
     cluster.remove_machine(4);
-    let (code, stderr) = rejection(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
+    let (code, stderr) = run_expecting_failure(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
     assert!(code == 2 && stderr.contains("has the members n4, which may still run"), "{stderr}");
 }
 
@@ -108,7 +108,7 @@ fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
 fn client_discovers_new_members_when_its_only_endpoint_dies() {
     let mut cluster = Cluster::start(1, "");
     let load = Load::start(&cluster);
-    assert_eq!([join(&mut cluster), join(&mut cluster)], [1, 2]);
+    assert_eq!([join_as_learner(&mut cluster), join_as_learner(&mut cluster)], [1, 2]);
     cluster.ios(&["member", "add", "1", "2", "--force"]);
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(0);
@@ -153,7 +153,7 @@ fn every_member_moves_to_other_ports() {
 fn members_and_quorum_system_change_together() {
     let mut cluster = Cluster::start(1, "");
     cluster.leader();
-    assert_eq!([join(&mut cluster), join(&mut cluster)], [1, 2]);
+    assert_eq!([join_as_learner(&mut cluster), join_as_learner(&mut cluster)], [1, 2]);
     cluster.ios(&["member", "add", "1", "2", "--force", "--quorum", "weighted:2,1,1/q2=3/q1=2"]);
     let settings = cluster.ios(&["cluster", "show"]);
     assert!(settings.contains("weighted:2,1,1"), "{settings}");
@@ -163,8 +163,8 @@ fn members_and_quorum_system_change_together() {
 fn adding_a_second_member_requires_force() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
-    join(&mut cluster);
-    let (code, stderr) = rejection(&cluster, &["member", "add", "1"]);
+    join_as_learner(&mut cluster);
+    let (code, stderr) = run_expecting_failure(&cluster, &["member", "add", "1"]);
     assert!(code == 4 && stderr.contains("--force"), "{stderr}");
     cluster.ios(&["member", "add", "1", "--force"]);
     cluster.ios(&["member", "remove", "0"]);
@@ -190,7 +190,7 @@ fn a_change_that_cannot_work_is_rejected_with_its_reason() {
         // After this removal, every quorum would need the dead member.
         (&["member", "remove", &live_follower], 4, "quorum"),
     ] {
-        let result = rejection(&cluster, arguments);
+        let result = run_expecting_failure(&cluster, arguments);
         assert!(result.0 == code && result.1.contains(reason), "{arguments:?}: {result:?}");
     }
     assert_eq!(voters(&cluster), [0, 1, 2]);

@@ -1,7 +1,7 @@
 //! One endpoint is enough: a client that knows a single follower finds the leader. The client keeps working when that
 //! follower or the leader dies. It also works if that endpoint is the only address that it can reach.
 
-use crate::fixture::{Cluster, IOS, assert_success, clean_environment, eventually, members::join};
+use crate::fixture::{Cluster, IOS, assert_success, clean_environment, eventually, members::join_as_learner};
 use iosdb_client::driver::Driver;
 use iosdb_core::{
     Nanos,
@@ -80,7 +80,7 @@ fn start_load_balancer(targets: Vec<SocketAddr>) -> String {
 fn commands_work_through_a_load_balancer_when_no_advertised_address_is_reachable() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
-    let learner = join(&mut cluster);
+    let learner = join_as_learner(&mut cluster);
     let [learner_endpoint, voters_endpoint] = [&[learner][..], &[0, 1, 2]]
         .map(|ids| start_load_balancer(ids.iter().map(|id| cluster.client_address(*id)).collect()));
     let dir = cluster.root.path().to_owned();

@@ -2,18 +2,18 @@
 
 use crate::fixture::{
     Cluster, eventually,
-    http::{get, send_request},
+    http::{HttpResponse, get, send_request},
 };
 use iosdb_gateway::METHODS;
 use serde_json::{Value, json};
 
-fn resolve<'a>(api: &'a Value, item: &'a Value) -> &'a Value {
+fn resolve_reference<'a>(api: &'a Value, item: &'a Value) -> &'a Value {
     item["$ref"].as_str().map_or(item, |target| api.pointer(&target[1..]).unwrap())
 }
 
 /// Whether `value` matches `schema`. The check is stricter than JSON Schema: it rejects fields that the schema omits.
 fn matches_schema(api: &Value, schema: &Value, value: &Value) -> bool {
-    let schema = resolve(api, schema);
+    let schema = resolve_reference(api, schema);
     let list = |name: &str| schema[name].as_array().map_or(&[][..], Vec::as_slice);
     let has_type = |name: &str| schema["type"] == name || list("type").contains(&name.into());
     let schema_of_field = |name: &str| schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
@@ -42,7 +42,7 @@ fn missing_unknown_or_mistyped_field_does_not_match_the_schema() {
 }
 
 /// An example request body for an operation of the OpenAPI file.
-fn example<'a>(path: &str, operation: &'a Value) -> &'a str {
+fn example_body<'a>(path: &str, operation: &'a Value) -> &'a str {
     let is_stream = operation["responses"]["default"]["$ref"] == "#/components/responses/StreamError";
     match operation["requestBody"]["content"]["text/plain"]["example"].as_str() {
         Some(example) => example,
@@ -79,7 +79,8 @@ fn every_route_is_described_and_responds_as_described() {
         let parameter = item["parameters"][0]["example"].as_str().unwrap_or_default();
         for method in ["put", "get", "post", "delete"] {
             let line = format!("{} {}{parameter}", method.to_uppercase(), path.split('{').next().unwrap());
-            let (status, head, body) = send_request(address, &line, "", example(path, &item[method]).as_bytes());
+            let HttpResponse { status, head, body } =
+                send_request(address, &line, "", example_body(path, &item[method]).as_bytes());
             let body = String::from_utf8(body).unwrap();
             let responses = &item[method]["responses"];
             let context = format!("{line}: {head}\n{body}");
@@ -89,7 +90,8 @@ fn every_route_is_described_and_responds_as_described() {
             }
             assert!(![405, 501].contains(&status) && !body.contains("Not Found"), "{context}");
             let error = path.starts_with("/v3/").then_some(&responses["default"]);
-            let content = &resolve(&api, responses.get(status.to_string()).or(error).expect(&context))["content"];
+            let content =
+                &resolve_reference(&api, responses.get(status.to_string()).or(error).expect(&context))["content"];
             let (kind, content) =
                 content.as_object().unwrap().iter().find(|media_type| head.contains(media_type.0)).expect(&context);
             if kind == "application/json" {

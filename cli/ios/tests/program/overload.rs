@@ -15,7 +15,7 @@ fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     let followers = [1, 2].map(|offset| (leader + offset) % 3);
     let put = |value: &str| {
         let body = format!(r#"{{"key": "YQ==", "value": "{value}"}}"#);
-        assert_eq!(send_request(address, "POST /v3/kv/put", "", body.as_bytes()).0, 200);
+        assert_eq!(send_request(address, "POST /v3/kv/put", "", body.as_bytes()).status, 200);
     };
     put("");
     followers.iter().for_each(|id| cluster.signal(*id, Signal::STOP));
@@ -29,7 +29,7 @@ fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     put("");
     cluster.kill(leader);
     // Count the bytes 'v' in the leader's log to learn how many copies of the value the log holds.
-    let files = fs::read_dir(cluster.disk(leader).join("log")).unwrap();
+    let files = fs::read_dir(cluster.files_directory(leader).join("log")).unwrap();
     let bytes = files.flat_map(|file| fs::read(file.unwrap().path()).unwrap());
     assert_eq!(bytes.filter(|byte| *byte == b'v').count() as u64 / VALUE_BYTES, PUTS);
 }

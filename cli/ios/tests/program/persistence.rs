@@ -34,7 +34,7 @@ fn killed_member_keeps_its_writes_in_every_mode() {
                 expected += &format!("{key}, {value}\n");
             }
             eventually("the next segment is preallocated", || {
-                let segments = fs::read_dir(cluster.disk(0).join("log")).unwrap().count();
+                let segments = fs::read_dir(cluster.files_directory(0).join("log")).unwrap().count();
                 segments > 2 * (run + 1)
             });
             cluster.kill(0);

@@ -4,14 +4,14 @@
 use crate::{
     fixture::{
         Cluster, IOS, clean_environment,
-        pages::{lines, script, transcript},
+        pages::{code_block_lines, transcript, transcript_to_script},
     },
     register::register,
 };
 use std::{path::Path, process::Command};
 
 const README: &str = include_str!("../../../../README.md");
-const STORE: &str = include_str!("../../../../docs/reference/store.md");
+const STORE_PAGE: &str = include_str!("../../../../docs/reference/store.md");
 
 #[test]
 fn scenario_of_the_readme_is_that_of_the_gallery() {
@@ -24,14 +24,14 @@ fn rust_example_of_the_readme_runs() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
     let endpoints = cluster.client_addresses();
-    let example = lines(README, "rust").join("\n");
+    let example = code_block_lines(README, "rust").join("\n");
     assert!(include_str!("register.rs").ends_with(&format!("\n{example}\n")), "register.rs has the README's example");
     assert!(register(&[&endpoints[1]], "name", "a").unwrap() && !register(&[&endpoints[2]], "name", "b").unwrap());
 }
 
 #[test]
 fn store_page_transcripts_match() {
-    check_transcripts(STORE);
+    check_transcripts(STORE_PAGE);
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn undo_transcripts_match() {
 fn check_transcripts(page: &'static str) {
     let cluster = Cluster::start(1, "");
     cluster.leader();
-    let (script, expected) = script(&transcript(page));
+    let (script, expected) = transcript_to_script(&transcript(page));
     let mut shell = Command::new("sh");
     clean_environment(&mut shell);
     let ios_directory = Path::new(IOS).parent().unwrap().display().to_string();

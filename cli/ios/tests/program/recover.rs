@@ -3,9 +3,9 @@
 
 use crate::fixture::{
     Cluster, IOS,
-    backups::restored,
+    backups::restore_cluster,
     clean_environment, eventually,
-    pages::{commands, lines},
+    pages::{code_block_lines, suggested_commands},
 };
 use rustix::process::Signal;
 use std::{fs, process::Command};
@@ -13,7 +13,7 @@ use std::{fs, process::Command};
 const PAGE: &str = include_str!("../../../../docs/operations/recovery.md");
 
 /// Runs a line in a shell, and returns its output and exit code.
-fn run(cluster: &Cluster, line: &str) -> (String, i32) {
+fn run_shell(cluster: &Cluster, line: &str) -> (String, i32) {
     let mut shell = Command::new("sh");
     clean_environment(&mut shell);
     let output = shell.args(["-c", &format!("exec 2>&1\n{line}")]).current_dir(cluster.root.path()).output().unwrap();
@@ -22,17 +22,17 @@ fn run(cluster: &Cluster, line: &str) -> (String, i32) {
 
 /// Runs a line that must succeed.
 fn run_ok(cluster: &Cluster, line: &str) -> String {
-    let (printed, exit_code) = run(cluster, line);
+    let (printed, exit_code) = run_shell(cluster, line);
     assert_eq!(exit_code, 0, "{line}: {printed}");
     printed
 }
 
 fn recover(cluster: &Cluster, arguments: &str) -> (String, i32) {
-    run(cluster, &format!("{} recover {arguments} --config ios.toml", IOS))
+    run_shell(cluster, &format!("{} recover {arguments} --config ios.toml", IOS))
 }
 
 /// The commands that the output of `ios` suggests as the next step.
-fn next_commands(printed: &str) -> Vec<&str> {
+fn suggested_next_commands(printed: &str) -> Vec<&str> {
     printed.lines().filter_map(|line| line.strip_prefix("  ")).collect()
 }
 
@@ -46,7 +46,7 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
         cluster.kill(id);
         fs::remove_dir_all(cluster.data(id)).unwrap();
     }
-    let page = lines(PAGE, "sh");
+    let page = code_block_lines(PAGE, "sh");
     let [seal, build, accept_loss, move_data, restore, _serve] = page[..] else {
         panic!("unexpected commands: {page:?}")
     };
@@ -67,31 +67,31 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     });
     let takeover = PAGE.lines().find(|line| line.starts_with("$ ios recover takeover")).unwrap();
     let takeover = for_member(2, takeover.trim_start_matches("$ "));
-    let is_suggested = commands(&diagnostic).iter().any(|command| command.ends_with(&takeover));
+    let is_suggested = suggested_commands(&diagnostic).iter().any(|command| command.ends_with(&takeover));
     assert!(is_suggested, "the advice differs from the page: {diagnostic}");
     // `takeover.rs` tests that hint. This test follows the page's alternative procedure: seal, build and restore.
     cluster.kill(2);
     let [seal_command, build_command] = &[seal, build].map(|line| format!("{IOS} {}", for_member(2, line)));
     let printed = run_ok(&cluster, seal_command);
-    assert!(printed.contains("n2 is sealed") && next_commands(&printed)[0].contains(&data(2)), "{printed}");
-    let (printed, exit_code) = run(&cluster, build_command);
+    assert!(printed.contains("n2 is sealed") && suggested_next_commands(&printed)[0].contains(&data(2)), "{printed}");
+    let (printed, exit_code) = run_shell(&cluster, build_command);
     assert!(
         exit_code == 4 && printed.contains("acknowledged writes may be missing, because the original disks of n0,n1"),
         "{printed}"
     );
     assert!(!cluster.root.path().join("recovered.ios").exists());
     let documented = for_member(2, accept_loss);
-    let suggested = next_commands(&printed)[0];
+    let suggested = suggested_next_commands(&printed)[0];
     assert!(
         suggested.ends_with(documented.split_once(&config).unwrap().1),
         "the advice differs from docs/operations/recovery.md: {printed}"
     );
     let printed = run_ok(&cluster, suggested);
-    assert_eq!(next_commands(&printed).len(), 3, "a command for each member: {printed}");
+    assert_eq!(suggested_next_commands(&printed).len(), 3, "a command for each member: {printed}");
 
     // The sealed member never starts again.
     let serve = for_member(2, &format!("{} serve --id 0 --config ios.toml --data /var/lib/ios", IOS));
-    let (printed, exit_code) = run(&cluster, &serve);
+    let (printed, exit_code) = run_shell(&cluster, &serve);
     assert!(exit_code == 10 && printed.contains("the data directory is sealed"), "{printed}");
     run_ok(&cluster, &for_member(2, move_data));
     for id in 0..3 {
@@ -107,7 +107,7 @@ fn disk_with_an_old_identity_file_can_be_recovered_only_with_accept_loss() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(0);
-    let identity = cluster.disk(0).join("identity");
+    let identity = cluster.files_directory(0).join("identity");
     let old_identity = fs::read(&identity).unwrap();
     cluster.start_member(0);
     cluster.ios(&["put", "a", "2"]);
@@ -116,15 +116,15 @@ fn disk_with_an_old_identity_file_can_be_recovered_only_with_accept_loss() {
     cluster.ios(&["put", "a", "3"]);
     cluster.kill(0);
     fs::write(identity, old_identity).unwrap();
-    let (printed, exit_code) = run(&cluster, &format!("{IOS} fsck n0"));
+    let (printed, exit_code) = run_shell(&cluster, &format!("{IOS} fsck n0"));
     assert!(exit_code == 10 && printed.contains("the identity file is older than the log"), "{printed}");
-    let (printed, _) = run(&cluster, &format!("{IOS} serve --id 0 --config ios.toml --data n0"));
+    let (printed, _) = run_shell(&cluster, &format!("{IOS} serve --id 0 --config ios.toml --data n0"));
     assert!(printed.contains("If this is the only member") && printed.contains("ios recover"), "{printed}");
     assert_eq!(recover(&cluster, "seal n0").1, 0);
     let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
     assert!(exit_code == 4 && printed.contains("acknowledged writes may be missing"), "{printed}");
-    run_ok(&cluster, next_commands(&printed)[0]);
-    assert_eq!(restored(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "3\n");
+    run_ok(&cluster, suggested_next_commands(&printed)[0]);
+    assert_eq!(restore_cluster(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "3\n");
 }
 
 #[test]
@@ -161,13 +161,13 @@ fn a_recovered_file_has_the_date_of_its_data() {
 fn recover_suggests_restoring_a_backup_if_a_disk_has_no_usable_state() {
     let mut cluster =
         Cluster::start(1, "[node]\nsnapshot_interval = 5\n[journal]\nsegment_records = 16\nsegment_bytes = 65536");
-    let snapshots = cluster.disk(0).join("snap");
+    let snapshots = cluster.files_directory(0).join("snap");
     (0..50).for_each(|_| drop(cluster.ios(&["put", "a", "1"])));
     cluster.kill(0);
     fs::read_dir(snapshots).unwrap().for_each(|file| fs::remove_file(file.unwrap().path()).unwrap());
     let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
     assert!(exit_code == 4 && printed.ends_with("Restore the newest backup instead\n"), "{printed}");
-    assert!(run(&cluster, &format!("{IOS} fsck n0")).0.contains("no peer can repair that"));
+    assert!(run_shell(&cluster, &format!("{IOS} fsck n0")).0.contains("no peer can repair that"));
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn recover_builds_a_state_only_from_sealed_disks_and_only_while_no_other_member_
     assert_rejected(&cluster, "build n0 n0 --to new.ios", 2, "copies of one disk of n0");
     let (printed, exit_code) = recover(&cluster, "build n0 n1 --to new.ios");
     assert!(exit_code == 0 && printed.contains("nothing acknowledged is missing"), "{printed}");
-    assert_eq!(restored(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "1\n");
+    assert_eq!(restore_cluster(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "1\n");
 }
 
 /// A stopped single member that has the key `a` in its snapshot, and `b` after it.
@@ -218,11 +218,11 @@ fn stopped_after_a_snapshot(settings: &str) -> Cluster {
 fn a_member_rebuilds_a_lost_snapshot_from_its_complete_log() {
     let mut cluster = stopped_after_a_snapshot("journal.segment_bytes = 65536\njournal.segment_records = 128\n");
     run_ok(&cluster, "rm n0/member/ios/snap/*");
-    assert!(run(&cluster, &format!("{IOS} fsck n0")).0.contains("nothing is lost"));
+    assert!(run_shell(&cluster, &format!("{IOS} fsck n0")).0.contains("nothing is lost"));
     assert!(recover(&cluster, "show n0").0.contains("nothing acknowledged is missing"));
     cluster.start_member(0);
     assert_eq!(cluster.ios(&["get", "a"]) + &cluster.ios(&["get", "b"]), "1\n2\n");
-    eventually("it writes a new snapshot", || run(&cluster, "ls n0/member/ios/snap/*").1 == 0);
+    eventually("it writes a new snapshot", || run_shell(&cluster, "ls n0/member/ios/snap/*").1 == 0);
 }
 
 #[test]
@@ -241,8 +241,10 @@ fn intact_blocks_and_records_of_several_disks_are_combined() {
         (0..2).for_each(|id| cluster.kill(id));
         for (id, value) in (0..).zip(&values) {
             run_ok(&cluster, &format!("rm n{id}/member/ios/{deleted_directory}/*"));
-            let (file, offset) =
-                crate::inspect::find(&cluster.disk(id).join(corrupted_directory), &value.as_bytes()[..20]);
+            let (file, offset) = crate::inspect::find_text_in_files(
+                &cluster.files_directory(id).join(corrupted_directory),
+                &value.as_bytes()[..20],
+            );
             let mut bytes = fs::read(&file).unwrap();
             bytes[offset] ^= 1;
             fs::write(file, bytes).unwrap();
@@ -261,12 +263,12 @@ fn all_keys_are_recovered_from_a_disk_without_its_identity_file() {
         let cluster =
             stopped_after_a_snapshot(&format!("journal.segment_bytes = 65536\njournal.segment_records = {records}\n"));
         run_ok(&cluster, &format!("{corrupt_command}; find n0 | xargs touch -d 2001-01-01"));
-        let (printed, exit_code) = run(&cluster, &format!("{IOS} fsck n0"));
+        let (printed, exit_code) = run_shell(&cluster, &format!("{IOS} fsck n0"));
         assert!(exit_code == 10 && printed.contains("identity file"), "{printed}");
         assert_eq!(recover(&cluster, "seal n0").1, 0);
         let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
         assert!(exit_code == 4 && printed.contains("those after 20") && !printed.contains("2001-"), "{printed}");
-        run_ok(&cluster, next_commands(&printed)[0]);
+        run_ok(&cluster, suggested_next_commands(&printed)[0]);
         let keys = run_ok(&cluster, &format!("{IOS} export --archive new.ios"));
         assert!(keys.contains(r#"{"keys":2}"#), "{printed}{keys}");
     }

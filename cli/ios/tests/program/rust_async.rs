@@ -38,7 +38,7 @@ fn on_both_schedulers<F: Future<Output = ()> + Send + 'static>(test: impl Fn() -
     }
 }
 
-fn one_member() -> (Cluster, Store) {
+fn start_one_member() -> (Cluster, Store) {
     let cluster = Cluster::start(1, "");
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     (cluster, store)
@@ -87,7 +87,7 @@ fn dropped_acquire_future_leaves_the_queue_and_dropped_guard_releases_the_lock()
         store.delete(guard.key()).await.unwrap();
         guard.wait_until_lost().await;
     }
-    let (_cluster, store) = one_member();
+    let (_cluster, store) = start_one_member();
     on_both_schedulers(|| test(store.clone()));
 }
 
@@ -105,7 +105,7 @@ fn dropped_proclaim_future_does_not_affect_the_next_proclamation() {
         assert!(leadership.resign().await);
         assert_eq!(next_item(&mut leaders).await.unwrap().unwrap(), None);
     }
-    let (_cluster, store) = one_member();
+    let (_cluster, store) = start_one_member();
     on_both_schedulers(|| test(store.clone()));
 }
 

@@ -5,7 +5,7 @@ use iosdb_client::{Leader, LeaseState, Operation, Store, StoreError, Transaction
 use rustix::process::Signal;
 use std::{thread, time::Duration};
 
-fn one_member() -> (Cluster, Store) {
+fn start_one_member() -> (Cluster, Store) {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let store = Store::new([cluster.client_address(0)], Duration::from_secs(15)).unwrap();
@@ -14,7 +14,7 @@ fn one_member() -> (Cluster, Store) {
 
 #[test]
 fn a_lock_excludes_others_and_its_fence_fails_after_release() {
-    let (_cluster, store) = one_member();
+    let (_cluster, store) = start_one_member();
     let first = store.lock("job").acquire().unwrap();
     assert!(
         matches!(first.state(), LeaseState::Held(remaining) if remaining > Duration::from_secs(5)),
@@ -44,7 +44,7 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
 
 #[test]
 fn an_attempt_with_zero_timeout_acquires_a_free_lock_and_does_not_stay_queued_for_a_held_lock() {
-    let (_cluster, store) = one_member();
+    let (_cluster, store) = start_one_member();
     let attempt = || store.lock("job").ttl(Duration::from_secs(600)).wait_timeout(Duration::ZERO).acquire();
     let _guard = attempt().unwrap();
     assert!(matches!(attempt(), Err(StoreError::NotObtained(WhyNotObtained::Busy { .. }))));
@@ -53,7 +53,7 @@ fn an_attempt_with_zero_timeout_acquires_a_free_lock_and_does_not_stay_queued_fo
 
 #[test]
 fn a_key_without_a_lease_does_not_count_as_a_leader() {
-    let (_cluster, store) = one_member();
+    let (_cluster, store) = start_one_member();
     store.put("deploy/version", "7").unwrap();
     let leader = store.election("deploy").leader();
     assert!(
@@ -64,7 +64,7 @@ fn a_key_without_a_lease_does_not_count_as_a_leader() {
 
 #[test]
 fn lock_is_first_at_risk_and_then_lost_when_the_cluster_does_not_respond() {
-    let (mut cluster, store) = one_member();
+    let (mut cluster, store) = start_one_member();
     let lock = store.lock("job").ttl(Duration::from_secs(2)).acquire().unwrap();
     cluster.signal(0, Signal::STOP);
     let mut seen_states = Vec::new();
@@ -92,7 +92,7 @@ fn lock_is_first_at_risk_and_then_lost_when_the_cluster_does_not_respond() {
 
 #[test]
 fn a_semaphore_has_as_many_holders_as_permits() {
-    let (_cluster, store) = one_member();
+    let (_cluster, store) = start_one_member();
     let permit = || store.semaphore("pool", 2).wait_timeout(Duration::from_millis(500)).acquire();
     let first = permit().unwrap();
     let _second = permit().unwrap();
@@ -103,7 +103,7 @@ fn a_semaphore_has_as_many_holders_as_permits() {
 
 #[test]
 fn an_observer_of_an_election_sees_each_leader_in_turn() {
-    let (cluster, store) = one_member();
+    let (cluster, store) = start_one_member();
     let election = store.election("scheduler").ttl(Duration::from_secs(1));
     let value = |leader: Option<Leader>| leader.map(|leader| String::from_utf8(leader.value.to_vec()).unwrap());
     let mut leaders = election.observe().unwrap().map(|leader| value(leader.unwrap()));
@@ -133,7 +133,7 @@ fn an_observer_of_an_election_sees_each_leader_in_turn() {
 
 #[test]
 fn keep_alive_renews_a_lease_until_the_lease_is_released_or_the_store_is_closed() {
-    let (cluster, store) = one_member();
+    let (cluster, store) = start_one_member();
     let other_store = Store::new([cluster.client_address(0)], Duration::from_secs(15)).unwrap();
     let put = |store: &Store, key: &[u8], lease| {
         store.commit(&Transaction::new().then(Operation::put_with_lease(key, b"here", lease))).unwrap();

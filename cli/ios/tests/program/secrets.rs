@@ -3,10 +3,10 @@
 use crate::{
     fixture::{
         Cluster, Process, assert_success,
-        dev::{Dev, dev, free_ports},
+        dev::{Dev, dev_command, free_base_port},
         eventually,
     },
-    locking::{command, one_member, wait_for_lines},
+    locking::{command, start_one_member, wait_for_lines},
 };
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
 
@@ -43,7 +43,7 @@ fn saved_secrets(cluster: &Cluster) -> String {
 
 #[test]
 fn a_command_of_the_user_gets_no_password_that_is_meant_for_ios() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let mut lock = command(&cluster, &["lock", "job", "--", "sh", "-c", "env > environment"]);
     assert_success(&lock.envs(SECRETS).output().unwrap());
     assert_eq!(saved_secrets(&cluster), "AWS_SECRET_ACCESS_KEY ETCDCTL_PASSWORD ETCDCTL_USER IOS_IDENTITY");
@@ -51,7 +51,7 @@ fn a_command_of_the_user_gets_no_password_that_is_meant_for_ios() {
 
 #[test]
 fn the_browser_gets_no_secret() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let mut console = command(&cluster, &["ui"]);
     let _console = Process::start(console.envs(SECRETS).env("BROWSER", write_script(&cluster)).stdout(Stdio::null()));
     assert_eq!(saved_secrets(&cluster), "");
@@ -60,7 +60,7 @@ fn the_browser_gets_no_secret() {
 #[cfg(feature = "backup-extras")]
 #[test]
 fn a_credential_process_gets_only_the_secrets_for_aws() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let profile = format!("[default]\nregion = us-east-1\ncredential_process = {}\n", write_script(&cluster).display());
     fs::write(cluster.root.path().join("aws-config"), profile).unwrap();
     let mut backup = command(&cluster, &["backup", "s3://bucket/"]);
@@ -73,8 +73,8 @@ fn a_credential_process_gets_only_the_secrets_for_aws() {
 #[test]
 fn the_processes_of_a_local_cluster_get_no_secret() {
     let temporary = tempfile::tempdir().unwrap();
-    let port = free_ports();
-    let mut command = dev(port);
+    let port = free_base_port();
+    let mut command = dev_command(port);
     command.args(["-n", "1"]).envs(SECRETS).env("TMPDIR", temporary.path()).stdin(Stdio::null());
     let _cluster = Dev::start_with(port, &mut command);
     let own_variable = format!("TMPDIR={}\0", temporary.path().display());

@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::{Cluster, IOS, eventually},
-    locking::{RunningCommand, one_member, outcome, wait_for_lines},
+    locking::{RunningCommand, exit_code_and_stderr, start_one_member, wait_for_lines},
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -14,16 +14,16 @@ fn web_entry(cluster: &Cluster) -> Value {
 
 #[test]
 fn a_registered_key_exists_exactly_while_the_command_runs() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let script = format!("{IOS} get web --config ios.toml > seen; exit 42");
-    assert_eq!(outcome(&cluster, &["register", "web", "10.0.0.1", "--", "sh", "-c", &script]).0, 42);
+    assert_eq!(exit_code_and_stderr(&cluster, &["register", "web", "10.0.0.1", "--", "sh", "-c", &script]).0, 42);
     assert_eq!(wait_for_lines(&cluster, "seen", 1), ["10.0.0.1"]);
     assert_eq!((cluster.ios(&["ls"]), cluster.ios(&["lease", "ls"])), (String::new(), String::new()));
 }
 
 #[test]
 fn registered_key_is_recreated_while_the_command_runs() {
-    let (mut cluster, _) = one_member();
+    let (mut cluster, _) = start_one_member();
     let script = "echo >> starts; exec sleep 60";
     let mut service =
         RunningCommand::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
@@ -43,7 +43,7 @@ fn registered_key_is_recreated_while_the_command_runs() {
 
 #[test]
 fn command_that_exits_during_an_outage_is_not_reported_as_running() {
-    let (mut cluster, _) = one_member();
+    let (mut cluster, _) = start_one_member();
     // The command exits while the first lease renewal during the outage is still waiting for a response.
     let script = "echo > started; until [ -e end ]; do sleep 0.02; done; sleep 0.8; exit 42";
     let arguments = ["register", "web", "a", "--ttl", "2s", "--timeout", "4s", "--", "sh", "-c", script];
@@ -57,7 +57,7 @@ fn command_that_exits_during_an_outage_is_not_reported_as_running() {
 
 #[test]
 fn a_registration_does_not_overwrite_or_delete_a_key_that_another_client_wrote() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let script = "echo > started; exec sleep 60";
     let mut service =
         RunningCommand::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
@@ -66,7 +66,7 @@ fn a_registration_does_not_overwrite_or_delete_a_key_that_another_client_wrote()
     service.wait_for_notice("The command runs on");
     service.signal(Signal::TERM);
     service.exit_code();
-    let (code, error) = outcome(&cluster, &["register", "web", "b", "--", "true"]);
+    let (code, error) = exit_code_and_stderr(&cluster, &["register", "web", "b", "--", "true"]);
     assert!(code == 4 && error.contains("exists without a lease"), "{code}: {error}");
     assert_eq!(web_entry(&cluster)["value"], "permanent");
 }
@@ -79,8 +79,8 @@ fn a_key_with_a_time_to_live_expires() {
     assert!(web_entry(&cluster)["lease"].is_string());
     cluster.ios(&["put", "web", "b", "--ttl", "200ms"]);
     eventually("the key expires", || web_entry(&cluster)["found"] == false);
-    assert_eq!(outcome(&cluster, &["put", &"k".repeat(5000), "a", "--ttl", "1h"]).0, 4);
+    assert_eq!(exit_code_and_stderr(&cluster, &["put", &"k".repeat(5000), "a", "--ttl", "1h"]).0, 4);
     assert_eq!(cluster.ios(&["lease", "ls"]).lines().count(), 1, "a refused put leaves no lease");
-    assert_eq!(outcome(&cluster, &["put", "web", "a", "--ttl", "1ms"]).0, 2);
-    assert_eq!(outcome(&cluster, &["put", "web", "a", "--ttl", "1s", "--lease", "1"]).0, 2);
+    assert_eq!(exit_code_and_stderr(&cluster, &["put", "web", "a", "--ttl", "1ms"]).0, 2);
+    assert_eq!(exit_code_and_stderr(&cluster, &["put", "web", "a", "--ttl", "1s", "--lease", "1"]).0, 2);
 }

@@ -2,8 +2,8 @@
 //! SIGUSR2) do not stop `ios`.
 
 use crate::{
-    fixture::{Cluster, clean_environment, eventually, ignores_signal, setsid},
-    locking::{RunningCommand, command, one_member, wait_for_lines},
+    fixture::{Cluster, clean_environment, eventually, ignores_signal, setsid_path},
+    locking::{RunningCommand, command, start_one_member, wait_for_lines},
 };
 use rustix::process::{Pid, Signal};
 use std::process::{Command, Stdio};
@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 /// Starts `ios` without a terminal, and with the listed `signals` ignored.
 fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> RunningCommand {
     let ios = command(cluster, arguments);
-    let mut launcher = Command::new(setsid());
+    let mut launcher = Command::new(setsid_path());
     clean_environment(&mut launcher);
     launcher.args(["env", &format!("--ignore-signal={signals}")]).arg(ios.get_program()).args(ios.get_args());
     RunningCommand::spawn(launcher.current_dir(cluster.root.path()).stdout(Stdio::null()))
@@ -20,7 +20,7 @@ fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> Runni
 /// A *wrapper* is an `ios` command that runs another command, such as `ios lock NAME -- COMMAND`.
 #[test]
 fn ignored_signals_stay_ignored_for_the_wrapper_and_its_command() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     for (file, wrapper) in [
         ("lock", &["lock", "job", "--", "sh", "-c"][..]),
         ("register", &["register", "key", "value", "--", "sh", "-c"]),
@@ -40,7 +40,7 @@ fn ignored_signals_stay_ignored_for_the_wrapper_and_its_command() {
 
 #[test]
 fn signals_that_are_not_ignored_reach_the_command() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let script = "for s in HUP INT QUIT USR1 USR2 ALRM TERM; do trap \"echo $s >> got\" $s; done; echo ready > got
                   until [ -e end ]; do sleep 0.02; done 2> /dev/null; exit 42";
     let mut holder =
@@ -58,7 +58,7 @@ fn signals_that_are_not_ignored_reach_the_command() {
 /// A *standby* is a candidate of `ios elect` that waits in the queue while another candidate leads.
 #[test]
 fn a_standby_survives_reload_signals_and_leaves_the_queue_on_sigterm() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let _leader = RunningCommand::start(&cluster, &["elect", "job", "a", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
     let mut standby = start_ignoring(&cluster, "PIPE", &["elect", "job", "b", "--", "true"]);
@@ -89,7 +89,7 @@ fn a_member_survives_reload_signals_and_stops_cleanly_on_sigquit() {
 
 #[test]
 fn a_series_of_backups_survives_sighup() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     cluster.ios(&["put", "a", "1"]);
     let mut series = start_ignoring(&cluster, "PIPE", &["backup", "--every", "1h", "ios.backup"]);
     let files = || std::fs::read_dir(cluster.root.path()).unwrap().map(|file| file.unwrap().file_name());

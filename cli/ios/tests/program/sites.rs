@@ -1,12 +1,12 @@
 //! Zones and roles on real processes, and the commands of `docs/operations/sites.md`.
 
 use crate::{
-    copies::expect,
+    copies::assert_exit_and_output,
     fixture::{
-        Cluster, IOS, clean_environment, code_and_text, connect, eventually,
-        http::{get, send_request},
-        members::{join, members_with_role},
-        pages::{marked_blocks, read},
+        Cluster, IOS, clean_environment, connect, eventually, exit_code_and_output,
+        http::{HttpResponse, get, send_request},
+        members::{join_as_learner, members_with_role},
+        pages::{marked_blocks, read_repository_file},
     },
 };
 use iosdb_core::message::ReportedRole;
@@ -25,8 +25,8 @@ const SITE_AND_COPY_PLACEMENTS: &str =
     "0 preferred west, 1 preferred west, 2 preferred west, 3 reader east, 4 reader east, 5 reader east";
 
 /// Starts a cluster with the page's layout "One site and a copy", in which all members have the key `a`.
-fn site_and_copy() -> Cluster {
-    let page = read(PAGE);
+fn start_site_and_copy() -> Cluster {
+    let page = read_repository_file(PAGE);
     let file = page.split("```toml\n").nth(2).unwrap().split("```").next().unwrap();
     let mut cluster = Cluster::prepare_with_config(6, |hosts| {
         let hosts = hosts.iter().enumerate();
@@ -45,13 +45,13 @@ fn run(cluster: &Cluster, line: &str) -> String {
 }
 
 /// Formats the id, the role and the zone of each JSON row. `id_field` is the name of the field that holds the id.
-fn summary(rows: &Value, id_field: &str) -> String {
+fn format_placements(rows: &Value, id_field: &str) -> String {
     let row = |row: &Value| format!("{} {} {}", row[id_field], row["member_role"], row["zone"]).replace('"', "");
     Vec::from_iter(rows.as_array().unwrap().iter().map(row)).join(", ")
 }
 
 fn placements(cluster: &Cluster) -> String {
-    summary(&serde_json::from_str(&run(cluster, "member ls -o json")).unwrap(), "id")
+    format_placements(&serde_json::from_str(&run(cluster, "member ls -o json")).unwrap(), "id")
 }
 
 fn await_leader(cluster: &Cluster, ids: &[u8]) {
@@ -60,8 +60,8 @@ fn await_leader(cluster: &Cluster, ids: &[u8]) {
 }
 
 /// Calls etcd's JSON API at a member, and returns the response. The call must succeed.
-fn call(cluster: &Cluster, id: u8, method: &str, body: &str) -> Value {
-    let (status, _, response) =
+fn call_gateway(cluster: &Cluster, id: u8, method: &str, body: &str) -> Value {
+    let HttpResponse { status, body: response, .. } =
         send_request(cluster.client_address(id), &format!("POST /v3/{method}"), "", body.as_bytes());
     assert_eq!(status, 200, "{method} at n{id}: {}", String::from_utf8_lossy(&response));
     serde_json::from_slice(&response).unwrap()
@@ -77,7 +77,10 @@ fn documented_layouts_survive_the_documented_failures() {
         let (line, expected) = transcript.strip_prefix("$ ios ").unwrap().split_once('\n').unwrap();
         let mut command = Command::new(IOS);
         clean_environment(&mut command);
-        assert_eq!(code_and_text(command.args(line.split_whitespace()).current_dir(&dir)), (0, expected.to_owned()));
+        assert_eq!(
+            exit_code_and_output(command.args(line.split_whitespace()).current_dir(&dir)),
+            (0, expected.to_owned())
+        );
     }
 }
 
@@ -87,20 +90,30 @@ fn a_new_member_gets_the_role_in_its_own_file() {
     cluster.leader();
     let id = cluster.add_machine();
     cluster.edit_config(|text| text + "role = \"reader\"\n");
-    cluster.start_new_disk(id, &[]);
+    cluster.start_with_empty_data(id, &[]);
     eventually("it has read its file", || cluster.status(id).is_some());
     cluster.edit_config(|text| text.replace("role = \"reader\"\n", ""));
-    expect(&cluster, "member add 3", 0, "the role reader");
+    assert_exit_and_output(&cluster, "member add 3", 0, "the role reader");
 }
 
 #[test]
 fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
-    expect(&cluster, "member set west=reader", 2, "The members are n0, n1, n2, and none has a zone");
-    expect(&cluster, "member set n0 n1 --zone west", 0, "n1 has the role voter in the zone west\nepoch 1 ");
-    expect(&cluster, "member set west=tiebreaker n1=preferred", 0, "the role preferred in the zone west\nepoch 2 ");
-    expect(&cluster, "member set n1=preferred", 0, "epoch 2 ");
+    assert_exit_and_output(&cluster, "member set west=reader", 2, "The members are n0, n1, n2, and none has a zone");
+    assert_exit_and_output(
+        &cluster,
+        "member set n0 n1 --zone west",
+        0,
+        "n1 has the role voter in the zone west\nepoch 1 ",
+    );
+    assert_exit_and_output(
+        &cluster,
+        "member set west=tiebreaker n1=preferred",
+        0,
+        "the role preferred in the zone west\nepoch 2 ",
+    );
+    assert_exit_and_output(&cluster, "member set n1=preferred", 0, "epoch 2 ");
     for (arguments, code, reason) in [
         (
             "wets=voter",
@@ -114,15 +127,20 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
         ("n0 --zone n1", 2, "would be taken for a member"),
         ("west=reader n2=reader --force", 4, "every member is a reader"),
     ] {
-        expect(&cluster, &format!("member set {arguments}"), code, reason);
+        assert_exit_and_output(&cluster, &format!("member set {arguments}"), code, reason);
     }
-    join(&mut cluster);
-    expect(&cluster, "member add 3 --role reader --zone east", 0, "and the role reader in the zone east");
+    join_as_learner(&mut cluster);
+    assert_exit_and_output(
+        &cluster,
+        "member add 3 --role reader --zone east",
+        0,
+        "and the role reader in the zone east",
+    );
     let expected = "0 tiebreaker west, 1 preferred west, 2 voter null, 3 reader east";
     await_leader(&cluster, &[1]);
     cluster.ios(&["health", "--wait"]);
     assert_eq!(placements(&cluster), expected);
-    assert_eq!(summary(&serde_json::from_str(&run(&cluster, "status -o json")).unwrap(), "node"), expected);
+    assert_eq!(format_placements(&serde_json::from_str(&run(&cluster, "status -o json")).unwrap(), "node"), expected);
 
     // The other members report the role and zone of a member that is down.
     cluster.kill(3);
@@ -132,11 +150,11 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
         overview["members"][3]["silence"].is_string()
     });
     assert_eq!(
-        summary(&overview["members"], "name"),
+        format_placements(&overview["members"], "name"),
         "n0 tiebreaker west, n1 preferred west, n2 voter null, n3 reader east"
     );
     for command in ["status -o table", "member ls -o table"] {
-        let (_, table) = code_and_text(&mut cluster.command(&Vec::from_iter(command.split(' '))));
+        let (_, table) = exit_code_and_output(&mut cluster.command(&Vec::from_iter(command.split(' '))));
         let rows = Vec::from_iter(table.lines());
         assert!(rows[0].ends_with("ZONE") && rows[2].contains("leader (preferred)"), "{table}");
         assert!(rows[4].contains("reader") && rows[4].ends_with("east"), "{table}");
@@ -145,7 +163,7 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
 
 #[test]
 fn role_change_that_reduces_fault_tolerance_is_rejected_without_force() {
-    let mut cluster = site_and_copy();
+    let mut cluster = start_site_and_copy();
     // Each of these two concurrent changes alone leaves three voters, but both together would leave only two.
     let concurrent_changes =
         ["n0=reader", "n1=reader"].map(|change| cluster.command(&["member", "set", change, "n3=voter"]).spawn());
@@ -158,7 +176,7 @@ fn role_change_that_reduces_fault_tolerance_is_rejected_without_force() {
         let rows: Value = serde_json::from_str(&run(&cluster, "member ls -o json")).unwrap();
         rows[4]["silent_ms"].as_u64().is_some_and(|silent_ms| silent_ms > 2000)
     });
-    expect(&cluster, "member set n3=reader n4=voter", 4, "while n4 does not answer");
+    assert_exit_and_output(&cluster, "member set n3=reader n4=voter", 4, "while n4 does not answer");
 }
 
 #[test]
@@ -181,7 +199,7 @@ fn the_leader_returns_to_a_preferred_member() {
 #[test]
 fn reader_serves_etcd_clients_and_is_not_needed_for_commits() {
     let mut cluster = Cluster::prepare_with_config(2, |hosts| {
-        let tables = hosts.iter().zip(0..).map(|(host, id)| iosdb_harness::Addresses::on_host(*host).table(id));
+        let tables = hosts.iter().zip(0..).map(|(host, id)| iosdb_harness::Addresses::on_host(*host).member_table(id));
         tables.collect::<String>() + "role = \"reader\"\n"
     });
     (0..2).for_each(|id| cluster.start_member(id));
@@ -192,28 +210,28 @@ fn reader_serves_etcd_clients_and_is_not_needed_for_commits() {
     let mut lines = BufReader::new(watch).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.contains(r#""created":true"#)));
     for (version, (writer, reader)) in (1..).zip([(0, 1), (1, 0)].repeat(10)) {
-        call(&cluster, writer, "kv/put", r#"{"key": "YQ=="}"#);
-        let read = call(&cluster, reader, "kv/range", r#"{"key": "YQ=="}"#);
+        call_gateway(&cluster, writer, "kv/put", r#"{"key": "YQ=="}"#);
+        let read = call_gateway(&cluster, reader, "kv/range", r#"{"key": "YQ=="}"#);
         assert_eq!(read["kvs"][0]["version"], version.to_string());
         assert!(lines.any(|line| line.contains(&format!(r#""version":"{version}""#))));
     }
-    assert!(!call(&cluster, 1, "cluster/member/list", "{}").to_string().contains("isLearner"));
+    assert!(!call_gateway(&cluster, 1, "cluster/member/list", "{}").to_string().contains("isLearner"));
     cluster.signal(1, Signal::STOP);
-    call(&cluster, 0, "kv/put", r#"{"key": "YQ=="}"#);
+    call_gateway(&cluster, 0, "kv/put", r#"{"key": "YQ=="}"#);
     cluster.signal(1, Signal::CONT);
-    assert_eq!(call(&cluster, 1, "kv/range", r#"{"key": "YQ=="}"#)["kvs"][0]["version"], "21");
+    assert_eq!(call_gateway(&cluster, 1, "kv/range", r#"{"key": "YQ=="}"#)["kvs"][0]["version"], "21");
 }
 
 #[test]
 fn planned_switch_moves_votes_and_leader_to_the_other_site_and_back() {
     let [command] = marked_blocks(PAGE);
-    let mut cluster = site_and_copy();
+    let mut cluster = start_site_and_copy();
     assert_eq!(placements(&cluster), SITE_AND_COPY_PLACEMENTS);
     let should_stop = AtomicBool::new(false);
     let write = || {
         // The limit of 2000 writes stops this thread if the main thread panics before it sets the flag.
         let writes = (0..2000_u32).take_while(|_| !should_stop.load(Ordering::Relaxed));
-        writes.inspect(|count| _ = call(&cluster, (count % 6) as u8, "kv/put", r#"{"key": "Yg=="}"#)).count()
+        writes.inspect(|count| _ = call_gateway(&cluster, (count % 6) as u8, "kv/put", r#"{"key": "Yg=="}"#)).count()
     };
     let count = std::thread::scope(|scope| {
         let writer = scope.spawn(write);
@@ -224,7 +242,7 @@ fn planned_switch_moves_votes_and_leader_to_the_other_site_and_back() {
         should_stop.store(true, Ordering::Relaxed);
         writer.join().unwrap()
     });
-    assert_eq!(call(&cluster, 3, "kv/range", r#"{"key": "Yg=="}"#)["kvs"][0]["version"], count.to_string());
+    assert_eq!(call_gateway(&cluster, 3, "kv/range", r#"{"key": "Yg=="}"#)["kvs"][0]["version"], count.to_string());
     assert_eq!(placements(&cluster), SITE_AND_COPY_PLACEMENTS);
     // The old site may be shut down as soon as the command has returned.
     run(&cluster, &command);
@@ -235,34 +253,34 @@ fn planned_switch_moves_votes_and_leader_to_the_other_site_and_back() {
 #[test]
 fn readers_take_over_from_a_lost_zone() {
     let [command] = marked_blocks(PAGE);
-    let mut cluster = site_and_copy();
+    let mut cluster = start_site_and_copy();
     (0..2).for_each(|id| cluster.kill(id));
     eventually("all miss the leader", || {
         (2..6).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_none()))
     });
-    let position = |id| cluster.status(id).map(|status| (status.commit_index, status.last));
+    let position = |id| cluster.status(id).map(|status| (status.commit_index, status.last_index));
     if (3..6).all(|id| position(id) <= position(2)) {
-        expect(&cluster, "doctor --timeout 2s", 6, "let n2 take over");
+        assert_exit_and_output(&cluster, "doctor --timeout 2s", 6, "let n2 take over");
     }
     cluster.kill(2);
     eventually("the readers miss the leader", || {
         (3..6).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_none()))
     });
-    expect(&cluster, "doctor --timeout 2s", 6, "--accept-loss --dead n0,n1,n2\n");
+    assert_exit_and_output(&cluster, "doctor --timeout 2s", 6, "--accept-loss --dead n0,n1,n2\n");
     cluster.kill(3);
-    expect(&cluster, "recover takeover n3 --accept-loss --dead wets", 2, "the zones are east, west");
-    expect(&cluster, "recover takeover n3 --accept-loss --dead east", 4, "--dead n0,n1,n2");
+    assert_exit_and_output(&cluster, "recover takeover n3 --accept-loss --dead wets", 2, "the zones are east, west");
+    assert_exit_and_output(&cluster, "recover takeover n3 --accept-loss --dead east", 4, "--dead n0,n1,n2");
     let command = command.trim().strip_prefix("ios ").unwrap().replace("/var/lib/ios", "n3");
     let (code, instructions) =
-        code_and_text(cluster.command(&Vec::from_iter(command.split(' '))).current_dir(&cluster.root));
+        exit_code_and_output(cluster.command(&Vec::from_iter(command.split(' '))).current_dir(&cluster.root));
     assert_eq!(code, 0, "{instructions}");
     // Repeating the command prints the same instructions.
-    expect(&cluster, &command, 0, "--promote --role reader --zone west");
+    assert_exit_and_output(&cluster, &command, 0, "--promote --role reader --zone west");
     cluster.start_member(3);
     await_leader(&cluster, &[3]);
     let survivor = cluster.client_address(3).to_string();
     eventually("the doctor advises the same role", || {
-        let (_, diagnostics) = code_and_text(&mut cluster.command(&["doctor", "--timeout", "2s"]));
+        let (_, diagnostics) = exit_code_and_output(&mut cluster.command(&["doctor", "--timeout", "2s"]));
         diagnostics.contains("--promote --role voter --zone east")
     });
     (4..6).for_each(|id| cluster.kill(id));
@@ -280,17 +298,17 @@ fn readers_take_over_from_a_lost_zone() {
 
 #[test]
 fn the_disks_of_readers_are_combined_and_restored_in_the_layout_of_the_file() {
-    let mut cluster = site_and_copy();
+    let mut cluster = start_site_and_copy();
     (0..6).for_each(|id| cluster.kill(id));
-    (3..5).for_each(|id| expect(&cluster, &format!("recover seal n{id}"), 0, ""));
-    expect(&cluster, "recover build n3 n4 --to recovered.ios", 4, "--accept-loss --dead n0,n1,n2");
-    expect(&cluster, "recover build n3 n4 --to recovered.ios --accept-loss --dead west", 0, "");
+    (3..5).for_each(|id| assert_exit_and_output(&cluster, &format!("recover seal n{id}"), 0, ""));
+    assert_exit_and_output(&cluster, "recover build n3 n4 --to recovered.ios", 4, "--accept-loss --dead n0,n1,n2");
+    assert_exit_and_output(&cluster, "recover build n3 n4 --to recovered.ios --accept-loss --dead west", 0, "");
     cluster.edit_config(|text| Vec::from_iter(text.lines().filter(|line| !line.contains("west"))).join("\n"));
-    expect(&cluster, "restore recovered.ios --id 3 --data new", 2, "every member is a reader");
+    assert_exit_and_output(&cluster, "restore recovered.ios --id 3 --data new", 2, "every member is a reader");
     cluster.edit_config(|text| text.replacen("reader", "preferred", 1));
     for id in 3..6 {
         fs::remove_dir_all(cluster.data(id)).unwrap();
-        expect(&cluster, &format!("restore recovered.ios --id {id} --data n{id}"), 0, "");
+        assert_exit_and_output(&cluster, &format!("restore recovered.ios --id {id} --data n{id}"), 0, "");
         cluster.start_member(id);
     }
     assert_eq!(run(&cluster, "incr a"), "2\n");

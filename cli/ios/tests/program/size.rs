@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, eventually,
-    http::{get, send_request},
+    http::{HttpResponse, get, send_request},
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 const MIB: usize = 1 << 20;
 
 /// Calls etcd's JSON gateway at a member.
-fn call(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
-    let (_, head, body) =
+fn call_gateway(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
+    let HttpResponse { head, body, .. } =
         send_request(cluster.etcd_address(id), &format!("POST /v3/{path}"), "", request.to_string().as_bytes());
     let body = String::from_utf8(body).unwrap();
     // The JSON has no line breaks, so every second line of a chunked body is data.
@@ -25,7 +25,7 @@ fn put_request(key: usize, bytes: usize) -> Value {
 }
 
 fn put(cluster: &Cluster, id: u8, key: usize, bytes: usize) {
-    let response = call(cluster, id, "kv/put", &put_request(key, bytes));
+    let response = call_gateway(cluster, id, "kv/put", &put_request(key, bytes));
     assert!(response["header"].is_object(), "{response}");
 }
 
@@ -83,7 +83,7 @@ fn revisions_are_compacted_after_history_time() {
     let cluster = Cluster::start_with_default_segments(1, "[node]\nmemory = \"160MiB\"\nhistory_time = \"1s\"\n");
     cluster.leader();
     (0..12).for_each(|_| put(&cluster, 0, 0, MIB));
-    let is_compacted = || call(&cluster, 0, "kv/range", &json!({"key": "0000", "revision": 2}))["code"] == 11;
+    let is_compacted = || call_gateway(&cluster, 0, "kv/range", &json!({"key": "0000", "revision": 2}))["code"] == 11;
     eventually("revision 2 is compacted", is_compacted);
     assert_eq!(metric(&cluster, 0, "ios_automatic_compactions_total{cause=\"memory\"}"), 0.0);
 }
@@ -100,7 +100,7 @@ fn rejoining_member_fetches_evicted_batches_and_serves_a_long_range_as_json() {
     let revision = |id| cluster.status(id).map(|status| status.revision.0);
     eventually("the follower has caught up", || revision(follower) == Some(19));
     assert!(!cluster.log(follower).contains("snapshot"), "{}", cluster.log(follower));
-    let range = call(&cluster, follower, "kv/range", &json!({"key": "AA==", "range_end": "AA=="}));
+    let range = call_gateway(&cluster, follower, "kv/range", &json!({"key": "AA==", "range_end": "AA=="}));
     assert_eq!((range["kvs"].as_array().map(Vec::len), &range["count"]), (Some(18), &json!("18")));
     assert_eq!(range["header"]["revision"], "19");
 }
@@ -113,14 +113,14 @@ fn the_limits_of_requests_can_be_raised() {
     let follower = (raised_cluster.leader() + 1) % 3;
     let default_cluster = Cluster::start(1, "");
     default_cluster.leader();
-    assert_eq!(call(&default_cluster, 0, "kv/txn", &requests[0].1)["code"], 3);
-    assert_eq!(call(&default_cluster, 0, "kv/put", &put_request(0, 7 * MIB / 4))["code"], 3);
+    assert_eq!(call_gateway(&default_cluster, 0, "kv/txn", &requests[0].1)["code"], 3);
+    assert_eq!(call_gateway(&default_cluster, 0, "kv/put", &put_request(0, 7 * MIB / 4))["code"], 3);
     for (path, request) in &requests {
-        let response = call(&raised_cluster, follower, path, request);
+        let response = call_gateway(&raised_cluster, follower, path, request);
         assert!(response["header"].is_object(), "{response}");
     }
     assert_eq!(
-        call(&raised_cluster, follower, "kv/range", &json!({"key": "9999"}))["kvs"][0]["value"],
+        call_gateway(&raised_cluster, follower, "kv/range", &json!({"key": "9999"}))["kvs"][0]["value"],
         requests[1].1["value"]
     );
 }
@@ -146,7 +146,7 @@ fn large_value_is_exported_and_imported_with_a_raised_limit() {
     raised_cluster.ios(&["delete", "b"]);
     assert_eq!(raised_cluster.ios(&["import", &file]), "2 keys written\n");
     assert!(raised_cluster.ios(&["get", "b"]).trim_end() == value);
-    let (code, text) = crate::fixture::code_and_text(&mut default_cluster.command(&["import", &file]));
+    let (code, text) = crate::fixture::exit_code_and_output(&mut default_cluster.command(&["import", &file]));
     assert!(code == 4 && text.contains("nothing was written") && text.contains("over the limit of 2097152"), "{text}");
 }
 
@@ -160,6 +160,6 @@ fn import_with_an_oversized_value_writes_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("export").display().to_string();
     std::fs::write(&file, default_cluster.ios(&["export"])).unwrap();
-    let (code, text) = crate::fixture::code_and_text(&mut lowered_cluster.command(&["import", &file]));
+    let (code, text) = crate::fixture::exit_code_and_output(&mut lowered_cluster.command(&["import", &file]));
     assert!(code == 4 && text.contains("nothing was written") && text.contains("over the limit of 1024"), "{text}");
 }

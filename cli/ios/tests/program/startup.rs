@@ -2,8 +2,8 @@
 //! that nobody reads.
 
 use crate::fixture::{
-    Cluster, IOS, Process, TIMEOUT, clean_environment, code_and_text, connect, dev::free_ports, eventually, http::get,
-    unique_loopback_address,
+    Cluster, IOS, Process, TIMEOUT, clean_environment, connect, dev::free_base_port, eventually, exit_code_and_output,
+    http::get, unique_loopback_address,
 };
 use iosdb_client::driver::query_report;
 use iosdb_core::{Nanos, NodeId};
@@ -36,7 +36,7 @@ fn commands_wait_for_a_bootstrap_until_their_timeout() {
     eventually("n0 answers", || cluster.status(0).is_some());
     let mut commands = [&["member", "ls"][..], &["export"], &["transfer"]]
         .map(|arguments| Process::start(cluster.command(arguments).stdout(Stdio::null())));
-    let (code, text) = code_and_text(&mut cluster.command(&["member", "ls", "--timeout", "3s"]));
+    let (code, text) = exit_code_and_output(&mut cluster.command(&["member", "ls", "--timeout", "3s"]));
     assert!(code != 0 && text.contains("not bootstrapped yet"), "{code}: {text}");
     cluster.start_member(1);
     assert_eq!(commands.each_mut().map(|command| command.wait_for_exit().0), [Some(0); 3]);
@@ -91,7 +91,7 @@ fn a_local_cluster_stops_although_its_output_is_not_read() {
     let root = tempfile::tempdir().unwrap();
     let (_stdout_reader, stdout) = full_pipe();
     let (_stderr_reader, stderr) = full_pipe();
-    let port = free_ports();
+    let port = free_base_port();
     let mut dev = Command::new(IOS);
     clean_environment(&mut dev);
     dev.args(["dev", "-n", "1", "--base-port", &port.to_string(), "--data"]).arg(root.path());
@@ -138,7 +138,7 @@ impl SingleMember {
     }
 
     /// Waits until the log contains `text`. After 20 s, panics and shows the log.
-    fn wait_for(&self, text: &str) {
+    fn await_log(&self, text: &str) {
         let waited = std::panic::catch_unwind(|| eventually(text, || self.log().contains(text)));
         assert!(waited.is_ok(), "the log of n0 does not say {text:?}:\n{}", self.log());
     }
@@ -158,7 +158,7 @@ fn member_whose_peer_address_is_not_available_yet_is_live_but_not_ready() {
             )
         });
         let mut member = Process::start(&mut single.serve(&[]));
-        single.wait_for(reason);
+        single.await_log(reason);
         assert_eq!(get(single.http, "/livez"), (200, "ok\n".to_owned()));
         let (code, text) = get(single.http, "/readyz");
         assert!(code == 503 && text.contains("opening"), "{code} {text}");
@@ -181,7 +181,7 @@ fn member_warns_about_a_loopback_peer_address() {
     let single = with_peers(remote_peer);
     let warning = "other members cannot reach this one";
     let _member = Process::start(&mut single.serve(&[]));
-    single.wait_for(warning);
+    single.await_log(warning);
     wait_until_serving(single.client);
     let mut doctor = Command::new(IOS);
     clean_environment(&mut doctor);

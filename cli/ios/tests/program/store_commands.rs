@@ -1,7 +1,7 @@
 //! Tests the commands for transactions, old revisions, leases, export and import against a real member.
 //! `docs/reference/store.md` shows the output of these commands.
 
-use crate::fixture::{Cluster, assert_success, eventually};
+use crate::fixture::{Cluster, TextOutput, assert_success, decode_output, eventually};
 use std::{
     fs,
     io::Write,
@@ -14,16 +14,14 @@ fn start(settings: &str) -> Cluster {
     cluster
 }
 
-/// The standard output, standard error and exit code of a command.
-fn ios(cluster: &Cluster, arguments: &[&str]) -> (String, String, i32) {
-    let Output { stdout, stderr, status } = cluster.command(arguments).args(["--timeout", "15s"]).output().unwrap();
-    (String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap(), status.code().unwrap())
+fn ios(cluster: &Cluster, arguments: &[&str]) -> TextOutput {
+    decode_output(cluster.command(arguments).args(["--timeout", "15s"]).output().unwrap())
 }
 
 /// Checks the output and exit code of a command that writes to only one of stdout and stderr.
 #[track_caller]
-fn check(cluster: &Cluster, arguments: &[&str], expected_output: &str, expected_code: i32) {
-    let (stdout, stderr, code) = ios(cluster, arguments);
+fn assert_output_and_exit(cluster: &Cluster, arguments: &[&str], expected_output: &str, expected_code: i32) {
+    let TextOutput { stdout, stderr, code } = ios(cluster, arguments);
     assert_eq!((stdout + &stderr, code), (expected_output.to_owned(), expected_code), "{arguments:?}");
 }
 
@@ -38,18 +36,23 @@ fn ios_with_stdin(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output
 fn txn_prints_results_and_its_conditions_set_the_exit_code() {
     let cluster = start("");
     let text = "if version(a) = 0 then put a 1; incr n else get a; ls";
-    check(&cluster, &["txn", text], "true; OK; 1\n", 0);
-    check(&cluster, &["txn", text], "false; 1; a, 1\nn, 1\n\n", 3);
-    check(&cluster, &["txn", "get a; count", "-o", "table"], "RESULT\n1; 2\n", 0);
-    let json: serde_json::Value = serde_json::from_str(&ios(&cluster, &["txn", text, "--json"]).0).unwrap();
+    assert_output_and_exit(&cluster, &["txn", text], "true; OK; 1\n", 0);
+    assert_output_and_exit(&cluster, &["txn", text], "false; 1; a, 1\nn, 1\n\n", 3);
+    assert_output_and_exit(&cluster, &["txn", "get a; count", "-o", "table"], "RESULT\n1; 2\n", 0);
+    let json: serde_json::Value = serde_json::from_str(&ios(&cluster, &["txn", text, "--json"]).stdout).unwrap();
     assert_eq!(json["results"][0]["held"], false);
     let pair = &json["results"][0]["results"][1]["pairs"][0];
     assert_eq!((&pair["key"], &pair["value"], &pair["version"]), (&"a".into(), &"1".into(), &1.into()));
     let error = "ios: Invalid command: at character 20: expected \"and\" or \"then\", not \"than\"\n";
-    check(&cluster, &["txn", "if value(a) = 1    than get a"], error, 2);
-    check(&cluster, &["txn", "put a 1; put a 2"], "ios: not done: the request writes \"a\" twice\n", 4);
-    check(&cluster, &["txn", "get a", "--read", "stale"], "1\n", 0);
-    assert_eq!(ios(&cluster, &["txn", "put a 2", "--read", "stale"]).2, 2);
+    assert_output_and_exit(&cluster, &["txn", "if value(a) = 1    than get a"], error, 2);
+    assert_output_and_exit(
+        &cluster,
+        &["txn", "put a 1; put a 2"],
+        "ios: not done: the request writes \"a\" twice\n",
+        4,
+    );
+    assert_output_and_exit(&cluster, &["txn", "get a", "--read", "stale"], "1\n", 0);
+    assert_eq!(ios(&cluster, &["txn", "put a 2", "--read", "stale"]).code, 2);
 }
 
 #[test]
@@ -66,15 +69,15 @@ fn repl_splits_a_line_that_writes_a_key_twice() {
 #[test]
 fn incr_adds_to_numbers_and_errors_include_the_key() {
     let cluster = start("");
-    check(&cluster, &["incr", "n"], "1\n", 0);
-    check(&cluster, &["incr", "n", "-5"], "-4\n", 0);
+    assert_output_and_exit(&cluster, &["incr", "n"], "1\n", 0);
+    assert_output_and_exit(&cluster, &["incr", "n", "-5"], "-4\n", 0);
     let json = "{\"key\":\"n\",\"operation\":\"increment\",\"revision\":4,\"value\":6}\n";
-    check(&cluster, &["incr", "n", "10", "--json"], json, 0);
+    assert_output_and_exit(&cluster, &["incr", "n", "10", "--json"], json, 0);
     cluster.ios(&["put", "n", "9223372036854775807"]);
-    check(&cluster, &["incr", "n"], "ios: not done: the sum for \"n\" overflows 64 bits\n", 4);
+    assert_output_and_exit(&cluster, &["incr", "n"], "ios: not done: the sum for \"n\" overflows 64 bits\n", 4);
     cluster.ios(&["put", "n", "many"]);
-    check(&cluster, &["incr", "n"], "ios: not done: the value of \"n\" is not a 64-bit integer\n", 4);
-    let (_, stderr, code) = ios(&cluster, &["incr", "n", "one"]);
+    assert_output_and_exit(&cluster, &["incr", "n"], "ios: not done: the value of \"n\" is not a 64-bit integer\n", 4);
+    let TextOutput { stderr, code, .. } = ios(&cluster, &["incr", "n", "one"]);
     assert!(stderr.contains("invalid value 'one' for '[N]'") && code == 2, "{stderr}");
 }
 
@@ -83,29 +86,29 @@ fn old_revisions_are_readable_until_they_are_compacted() {
     let cluster = start("");
     cluster.ios(&["txn", "put a/1 1; put a/2 1; put b 1"]);
     cluster.ios(&["txn", "put a/1 2; delete a/2"]);
-    check(&cluster, &["get", "a/1", "--at", "2"], "1\n", 0);
-    check(
+    assert_output_and_exit(&cluster, &["get", "a/1", "--at", "2"], "1\n", 0);
+    assert_output_and_exit(
         &cluster,
         &["get", "--prefix", "a/", "--at", "2", "--limit", "1"],
         "a/1, 1\nmore keys follow; raise --limit to see them\n",
         0,
     );
-    check(&cluster, &["get", "--prefix", "a/", "--keys-only"], "a/1\n", 0);
-    check(&cluster, &["ls", "a/", "--at", "2", "--keys-only"], "a/1\na/2\n", 0);
-    check(&cluster, &["count", "--at", "2"], "3\n", 0);
-    check(&cluster, &["count", "--prefix", "a/", "--at", "2"], "2\n", 0);
-    check(
+    assert_output_and_exit(&cluster, &["get", "--prefix", "a/", "--keys-only"], "a/1\n", 0);
+    assert_output_and_exit(&cluster, &["ls", "a/", "--at", "2", "--keys-only"], "a/1\na/2\n", 0);
+    assert_output_and_exit(&cluster, &["count", "--at", "2"], "3\n", 0);
+    assert_output_and_exit(&cluster, &["count", "--prefix", "a/", "--at", "2"], "2\n", 0);
+    assert_output_and_exit(
         &cluster,
         &["get", "b", "--keys-only"],
         "ios: --limit and --keys-only need a range, such as: ios get --prefix PREFIX\n",
         2,
     );
     let future_error = "ios: not done: that revision is in the future; the current one is 3\n";
-    check(&cluster, &["get", "b", "--at", "9"], future_error, 4);
-    check(&cluster, &["compact", "9"], future_error, 4);
-    check(&cluster, &["compact", "3"], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["get", "b", "--at", "9"], future_error, 4);
+    assert_output_and_exit(&cluster, &["compact", "9"], future_error, 4);
+    assert_output_and_exit(&cluster, &["compact", "3"], "OK\n", 0);
     let compacted_error = "ios: not done: that revision is compacted; the oldest one that can be read is 3\n";
-    check(&cluster, &["ls", "--at", "2"], compacted_error, 4);
+    assert_output_and_exit(&cluster, &["ls", "--at", "2"], compacted_error, 4);
 }
 
 #[test]
@@ -113,34 +116,39 @@ fn keys_are_deleted_with_their_lease_and_stay_while_it_is_kept_alive() {
     let cluster = start("");
     let grant = |ttl| cluster.ios(&["lease", "grant", ttl]).trim().to_owned();
     let lease = grant("60s");
-    check(&cluster, &["put", "a", "1", "--lease", &lease], "OK\n", 0);
-    check(&cluster, &["put", "a", "2", "--lease", "keep"], "OK\n", 0);
-    check(&cluster, &["put", "queue/", "job", "--sequential"], "queue/00000000000000040001\n", 0);
-    assert!(ios(&cluster, &["lease", "show", &lease]).0.ends_with(" of 60s left\na\n"));
+    assert_output_and_exit(&cluster, &["put", "a", "1", "--lease", &lease], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["put", "a", "2", "--lease", "keep"], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["put", "queue/", "job", "--sequential"], "queue/00000000000000040001\n", 0);
+    assert!(ios(&cluster, &["lease", "show", &lease]).stdout.ends_with(" of 60s left\na\n"));
     let json: serde_json::Value = serde_json::from_str(&cluster.ios(&["lease", "show", &lease, "--json"])).unwrap();
     assert_eq!((&json["ttl_ns"], &json["keys"][0]["key"]), (&60_000_000_000_u64.into(), &"a".into()));
-    check(&cluster, &["lease", "ls"], &format!("{lease}\n"), 0);
-    check(&cluster, &["lease", "refresh", &lease, "-o", "table"], &format!("LEASE  TTL\n{lease:<5}  60s\n"), 0);
-    check(&cluster, &["lease", "revoke", &lease], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["lease", "ls"], &format!("{lease}\n"), 0);
+    assert_output_and_exit(
+        &cluster,
+        &["lease", "refresh", &lease, "-o", "table"],
+        &format!("LEASE  TTL\n{lease:<5}  60s\n"),
+        0,
+    );
+    assert_output_and_exit(&cluster, &["lease", "revoke", &lease], "OK\n", 0);
     let ended_error = format!("ios: lease {lease} has ended or never existed\n");
     for command in ["refresh", "keep", "revoke", "show"] {
-        check(&cluster, &["lease", command, &lease], &ended_error, 3);
+        assert_output_and_exit(&cluster, &["lease", command, &lease], &ended_error, 3);
     }
-    check(&cluster, &["get", "a"], "key not found\n", 3);
+    assert_output_and_exit(&cluster, &["get", "a"], "key not found\n", 3);
     let put_error = format!("ios: not done: lease {lease} has ended or never existed\n");
-    check(&cluster, &["put", "a", "1", "--lease", &lease], &put_error, 4);
+    assert_output_and_exit(&cluster, &["put", "a", "1", "--lease", &lease], &put_error, 4);
 
     // Two short leases, one of them kept alive.
     let refreshed_lease = grant("3s");
     let abandoned_lease = grant("3s");
     let mut command = cluster.command(&["lease", "keep", &refreshed_lease]);
-    let keeper = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let keep_alive = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     cluster.ios(&["put", "kept", "1", "--lease", &refreshed_lease]);
     cluster.ios(&["put", "abandoned", "1", "--lease", &abandoned_lease]);
-    eventually("the unrefreshed lease expires", || ios(&cluster, &["exists", "abandoned"]).2 == 3);
-    check(&cluster, &["exists", "kept"], "true\n", 0);
+    eventually("the unrefreshed lease expires", || ios(&cluster, &["exists", "abandoned"]).code == 3);
+    assert_output_and_exit(&cluster, &["exists", "kept"], "true\n", 0);
     cluster.ios(&["lease", "revoke", &refreshed_lease]);
-    let output = keeper.wait_with_output().unwrap();
+    let output = keep_alive.wait_with_output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(
         (stderr, output.status.code()),
@@ -176,8 +184,8 @@ fn export_is_complete_and_imports_into_another_cluster() {
         &[],
         (extra_puts + "put k0001x 1; put z 1; put k0001 old\n").as_bytes(),
     ));
-    check(&new_cluster, &["import", export_path], "3001 keys written\n", 0);
-    check(&new_cluster, &["count"], "4503\n", 0);
+    assert_output_and_exit(&new_cluster, &["import", export_path], "3001 keys written\n", 0);
+    assert_output_and_exit(&new_cluster, &["count"], "4503\n", 0);
     let printed = new_cluster.ios(&["import", export_path, "--replace", "--all"]);
     assert_eq!(printed, "2997 keys written, 1502 deleted\n", "four keys have live leases by now");
     let list_keys = |cluster: &Cluster| cluster.command(&["ls"]).output().unwrap().stdout;
@@ -197,7 +205,7 @@ fn export_is_complete_and_imports_into_another_cluster() {
     new_cluster.ios(&["txn", "delete k0001; put k0002 old; put k000x 1; put k 1"]);
     let output = ios_with_stdin(&new_cluster, &["import", "--replace", "--prefix", "k"], &partial_export);
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "8 keys written, 1 deleted\n");
-    check(&new_cluster, &["txn", "get k0001; get k0002; get k; exists k000x"], "1; 2; 1; false\n", 0);
+    assert_output_and_exit(&new_cluster, &["txn", "get k0001; get k0002; get k; exists k000x"], "1; 2; 1; false\n", 0);
 }
 
 #[test]
@@ -209,7 +217,7 @@ fn an_import_leaves_the_keys_of_live_leases_alone() {
     cluster.ios(&["txn", &format!("delete released; put taken 2 --lease {lease}; put new 2 --lease {lease}; put y 2")]);
     let output = ios_with_stdin(&cluster, &["import", "--replace", "--all"], export.as_bytes());
     assert!(String::from_utf8_lossy(&output.stderr).contains("4 keys are left alone"), "{output:?}");
-    check(&cluster, &["ls"], "held, 1\nnew, 2\ntaken, 2\nz, 1\n", 0);
+    assert_output_and_exit(&cluster, &["ls"], "held, 1\nnew, 2\ntaken, 2\nz, 1\n", 0);
     assert!(cluster.ios(&["lease", "show", &lease]).ends_with("held\nnew\ntaken\n"));
 }
 
@@ -253,7 +261,7 @@ fn an_invalid_export_is_rejected_before_anything_is_written() {
         assert!(stderr.starts_with("ios: nothing was written: ") && stderr.contains(reason), "{stderr}");
         assert_eq!(output.status.code(), Some(4));
     }
-    check(&cluster, &["count"], "0\n", 0);
+    assert_output_and_exit(&cluster, &["count"], "0\n", 0);
 }
 
 #[test]
@@ -261,19 +269,19 @@ fn a_full_store_rejects_growth_and_serves_everything_else() {
     let cluster = start("[node]\nmax_state_bytes = 100_000\n");
     let lease = cluster.ios(&["lease", "grant", "60s"]).trim().to_owned();
     let value = "v".repeat(60_000);
-    check(&cluster, &["put", "a", &value, "--lease", &lease], "OK\n", 0);
-    check(&cluster, &["put", "b", &value], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["put", "a", &value, "--lease", &lease], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["put", "b", &value], "OK\n", 0);
     let full = "ios: not done: the store is full: it holds more than 100000 bytes; \
                 `ios doctor` says what to do\n";
     for growing_write in [&["put", "c", "1"][..], &["incr", "n"], &["txn", "if version(c) = 0 then put c 1"]] {
-        check(&cluster, growing_write, full, 4);
+        assert_output_and_exit(&cluster, growing_write, full, 4);
     }
-    check(&cluster, &["lease", "refresh", &lease], "60s\n", 0);
-    check(&cluster, &["put", "b", "short"], "OK\n", 0);
-    check(&cluster, &["put", "b", &value], "OK\n", 0);
-    check(&cluster, &["get", "a"], &format!("{value}\n"), 0);
-    check(&cluster, &["delete", "a"], "OK\n", 0);
-    check(&cluster, &["put", "c", "1"], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["lease", "refresh", &lease], "60s\n", 0);
+    assert_output_and_exit(&cluster, &["put", "b", "short"], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["put", "b", &value], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["get", "a"], &format!("{value}\n"), 0);
+    assert_output_and_exit(&cluster, &["delete", "a"], "OK\n", 0);
+    assert_output_and_exit(&cluster, &["put", "c", "1"], "OK\n", 0);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests of the features that Linux packages need: notifying systemd of readiness, reading the member id from an
 //! environment variable, and generating man pages.
 
-use crate::fixture::{Cluster, IOS, assert_success, clean_environment, code_and_text, http::get};
+use crate::fixture::{Cluster, IOS, assert_success, clean_environment, exit_code_and_output, http::get};
 use std::{fs, os::unix::net::UnixDatagram, process::Command, time::Duration};
 
 /// Starts n0 alone, with a test socket in place of systemd's notification socket.
@@ -51,7 +51,7 @@ fn an_empty_directory_does_not_block_the_start_of_the_service() {
 fn the_id_may_come_from_the_environment() {
     let cluster = Cluster::prepare(3, "");
     let data = cluster.root.path().join("new");
-    let (code, text) = code_and_text(cluster.command(&["init"]).arg("--data").arg(data).env("IOS_ID", "2"));
+    let (code, text) = exit_code_and_output(cluster.command(&["init"]).arg("--data").arg(data).env("IOS_ID", "2"));
     assert!(code == 0 && text.contains("for member n2"), "{text}");
 }
 

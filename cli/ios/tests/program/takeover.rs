@@ -3,14 +3,14 @@
 
 use crate::{
     conditions::assert_reported,
-    copies::{copy_data_directory, expect, roll_back},
+    copies::{assert_exit_and_output, copy_data_directory, roll_back},
     fixture::{
         Cluster, IOS, Shell, eventually,
         http::{get, serves_no_data},
         members::voters,
-        shell,
+        spawn_shell,
     },
-    lost_disks::{assert_both_vote, lose_follower},
+    lost_disks::{assert_both_vote, lose_follower_disk},
 };
 use iosdb_core::message::ReportedRole;
 use rustix::process::Signal;
@@ -39,7 +39,7 @@ fn stop(cluster: &mut Cluster, id: u8) {
 fn run_suggested_commands(cluster: &Cluster, id: u8, commands: &str) -> Shell {
     let root = cluster.root.path().display();
     let binary_directory = Path::new(IOS).parent().unwrap().display();
-    shell(&format!("exec >>{root}/n{id}.log 2>&1; PATH={binary_directory}:$PATH; {commands}"))
+    spawn_shell(&format!("exec >>{root}/n{id}.log 2>&1; PATH={binary_directory}:$PATH; {commands}"))
 }
 
 /// The last text in backticks that contains `part`.
@@ -139,21 +139,21 @@ fn takeover_recovers_a_forked_cluster() {
 #[test]
 fn the_old_site_is_quarantined_and_then_joins_or_resumes() {
     let mut cluster = start();
-    expect(&cluster, TAKE_OVER_N2, 2, "in use by another process");
+    assert_exit_and_output(&cluster, TAKE_OVER_N2, 2, "in use by another process");
     cluster.kill(2);
     cluster.leader();
-    expect(&cluster, TAKE_OVER_N2, 4, "has a leader");
+    assert_exit_and_output(&cluster, TAKE_OVER_N2, 4, "has a leader");
     (0..2).for_each(|id| cluster.kill(id));
     cluster.start_member(1);
     eventually("n1 runs", || cluster.status(1).is_some());
-    expect(&cluster, TAKE_OVER_N2, 4, "form a quorum");
+    assert_exit_and_output(&cluster, TAKE_OVER_N2, 4, "form a quorum");
     cluster.kill(1);
-    expect(&cluster, "recover takeover n2 --accept-loss --dead n0", 4, "--accept-loss --dead n0,n1");
+    assert_exit_and_output(&cluster, "recover takeover n2 --accept-loss --dead n0", 4, "--accept-loss --dead n0,n1");
     assert!(!cluster.ios(&["inspect", cluster.data(2).to_str().unwrap()]).contains("sealed"));
-    expect(&cluster, TAKE_OVER_N2, 0, "n2 has taken over");
+    assert_exit_and_output(&cluster, TAKE_OVER_N2, 0, "n2 has taken over");
     cluster.start_member(2);
     cluster.ios(&["put", "a", "new", "--endpoints", &cluster.client_address(2).to_string()]);
-    expect(&cluster, "recover takeover n0 --accept-loss --dead n1,n2", 4, "taken over already");
+    assert_exit_and_output(&cluster, "recover takeover n0 --accept-loss --dead n1,n2", 4, "taken over already");
 
     (0..2).for_each(|id| cluster.start_member(id));
     (0..2).for_each(|id| cluster.await_log(id, "recover resume"));
@@ -178,7 +178,7 @@ fn the_old_site_is_quarantined_and_then_joins_or_resumes() {
     drop(joined_member);
     cluster.kill(2);
     let restore_files = format!("cd {} && mv member new && mv old.*/member .", cluster.data(0).display());
-    assert!(shell(&restore_files).wait_for_success());
+    assert!(spawn_shell(&restore_files).wait_for_success());
     for id in 0..2 {
         assert!(
             run_suggested_commands(&cluster, id, quoted_command(&cluster.log(id), "recover resume")).wait_for_success()
@@ -209,10 +209,10 @@ fn in_an_outage_the_doctor_lists_the_takeover_last_and_on_a_line_of_its_own() {
 fn takeover_works_with_a_sealed_disk() {
     let mut cluster = start();
     (0..3).for_each(|id| stop(&mut cluster, id));
-    expect(&cluster, "recover seal n2", 0, "is sealed");
-    expect(&cluster, "serve --id 2 --data n2", 10, " recover takeover /");
-    expect(&cluster, TAKE_OVER_N2, 0, "n2 has taken over");
-    expect(&cluster, TAKE_OVER_N2, 0, "nothing to do");
+    assert_exit_and_output(&cluster, "recover seal n2", 0, "is sealed");
+    assert_exit_and_output(&cluster, "serve --id 2 --data n2", 10, " recover takeover /");
+    assert_exit_and_output(&cluster, TAKE_OVER_N2, 0, "n2 has taken over");
+    assert_exit_and_output(&cluster, TAKE_OVER_N2, 0, "nothing to do");
     cluster.start_member(2);
     await_value(&cluster, 2, "1");
 }
@@ -220,7 +220,7 @@ fn takeover_works_with_a_sealed_disk() {
 #[test]
 fn wiped_member_cannot_rejoin_with_its_old_id() {
     let mut cluster = start();
-    let (wiped, leader) = lose_follower(&mut cluster);
+    let (wiped, leader) = lose_follower_disk(&mut cluster);
     cluster.start_member_with_options(wiped, "", &["--init"]);
     cluster.await_role(wiped, ReportedRole::Quarantined);
     cluster.await_log(wiped, " --replace");

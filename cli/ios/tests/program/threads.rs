@@ -39,7 +39,7 @@ fn workers_serve_all_protocols_through_a_failover() {
     assert_eq!(cluster.ios(&["get", "counter"]), "1200\n");
     for _ in 0..9 {
         let put = br#"{"key": "YQ==", "value": "MQ=="}"#;
-        assert_eq!(send_request(cluster.etcd_address(follower), "POST /v3/kv/put", "", put).0, 200);
+        assert_eq!(send_request(cluster.etcd_address(follower), "POST /v3/kv/put", "", put).status, 200);
     }
     let puts = r#"grpc_server_started_total{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 9"#;
     eventually("the metrics add up over all workers", || has_metric(&cluster, follower, puts));

@@ -16,7 +16,7 @@ use std::{
 };
 
 /// Minimum number of operations that the client in [`write_and_read_back`] performs.
-const OPERATIONS: u32 = 1000;
+const OPERATIONS_MIN: u32 = 1000;
 /// Number of runs. Each run is one `ios put` followed by `ios get`.
 const RUNS: u32 = 20;
 /// The faults repeat after this many runs. In each cycle, our cluster briefly loses its quorum twice: first while a
@@ -24,27 +24,27 @@ const RUNS: u32 = 20;
 const FAULT_CYCLE: u32 = 10;
 
 /// Starts our cluster of three and kills n0. Then starts a foreign one-member cluster at the client address of n0.
-fn ours_and_foreign() -> (Cluster, Cluster) {
-    let mut ours = Cluster::start(3, "");
-    ours.leader();
-    ours.ios(&["put", "whose", "ours"]);
-    ours.kill(0);
+fn start_own_and_foreign_cluster() -> (Cluster, Cluster) {
+    let mut own_cluster = Cluster::start(3, "");
+    own_cluster.leader();
+    own_cluster.ios(&["put", "whose", "ours"]);
+    own_cluster.kill(0);
     // The foreign member gets a different peer address. At n0's peer address, our members would connect to it, and it
     // could yield to our older cluster.
-    let peer = format!("{}:7101", ours.addresses[0]);
-    let client = ours.client_address(0);
+    let peer = format!("{}:7101", own_cluster.addresses[0]);
+    let client = own_cluster.client_address(0);
     let config = |_: &[_]| format!("[[member]]\nid = 0\npeer = \"{peer}\"\nclient = \"{client}\"\n");
-    let mut foreign = Cluster::prepare_on_hosts(vec![ours.addresses[0]], config);
+    let mut foreign = Cluster::prepare_on_hosts(vec![own_cluster.addresses[0]], config);
     foreign.start_member(0);
     foreign.leader();
-    (ours, foreign)
+    (own_cluster, foreign)
 }
 
 /// A command that runs `ios` with the endpoints of our three members.
-fn command(ours: &Cluster, arguments: &[&str], timeout: &str) -> Command {
+fn command(own_cluster: &Cluster, arguments: &[&str], timeout: &str) -> Command {
     let mut command = Command::new(IOS);
     clean_environment(&mut command);
-    command.args(arguments).args(["--timeout", timeout, "--endpoints", &ours.client_addresses().join(",")]);
+    command.args(arguments).args(["--timeout", timeout, "--endpoints", &own_cluster.client_addresses().join(",")]);
     command
 }
 
@@ -61,7 +61,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Writes values and reads each back, until `stop` is set and at least [`OPERATIONS`] operations are done.
+/// Writes values and reads each back, until `stop` is set and at least [`OPERATIONS_MIN`] operations are done.
 fn write_and_read_back(addresses: &[String], completed: &AtomicU32, stop: &AtomicBool) {
     let mut client = Driver::new(addresses, ClientOptions::default().into()).unwrap();
     let mut execute = |access, operation: Operation<'_>| {
@@ -70,7 +70,7 @@ fn write_and_read_back(addresses: &[String], completed: &AtomicU32, stop: &Atomi
         completed.fetch_add(1, Ordering::AcqRel);
         reply
     };
-    while completed.load(Ordering::Acquire) < OPERATIONS || !stop.load(Ordering::Acquire) {
+    while completed.load(Ordering::Acquire) < OPERATIONS_MIN || !stop.load(Ordering::Acquire) {
         let value = completed.load(Ordering::Acquire).to_string();
         execute(Access::Write, Operation::put(b"one", value.as_bytes()));
         let reply = execute(Access::Read, Operation::get(b"one"));
@@ -83,31 +83,31 @@ fn write_and_read_back(addresses: &[String], completed: &AtomicU32, stop: &Atomi
 
 #[test]
 fn no_client_mixes_two_clusters() {
-    let (mut ours, foreign) = ours_and_foreign();
+    let (mut own_cluster, foreign) = start_own_and_foreign_cluster();
     let before = foreign.status(0).unwrap();
     let completed = AtomicU32::new(0);
     let stop = AtomicBool::new(false);
-    let addresses = ours.client_addresses();
+    let addresses = own_cluster.client_addresses();
     std::thread::scope(|scope| {
         scope.spawn(|| write_and_read_back(&addresses, &completed, &stop));
         let _stop_on_drop = StopOnDrop(&stop);
         for run in 0..RUNS {
             let key = format!("run{run}");
             let value = run.to_string();
-            assert_success(&command(&ours, &["put", &key, &value], "20s").output().unwrap());
+            assert_success(&command(&own_cluster, &["put", &key, &value], "20s").output().unwrap());
             let victim = 1 + (run / FAULT_CYCLE % 2) as u8;
             if run % FAULT_CYCLE == 1 {
                 // Now only the foreign cluster and one member of our cluster respond.
-                ours.signal(victim, Signal::STOP);
-                let output = command(&ours, &["get", &key], "300ms").output().unwrap();
+                own_cluster.signal(victim, Signal::STOP);
+                let output = command(&own_cluster, &["get", &key], "300ms").output().unwrap();
                 assert!(!output.status.success() && output.status.code() != Some(3), "{output:?}");
-                ours.signal(victim, Signal::CONT);
+                own_cluster.signal(victim, Signal::CONT);
             }
-            let mut get = command(&ours, &["get", &key], "20s");
+            let mut get = command(&own_cluster, &["get", &key], "20s");
             let output = if run % FAULT_CYCLE == 2 {
-                ours.kill(victim);
+                own_cluster.kill(victim);
                 let get = get.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-                ours.start_member(victim);
+                own_cluster.start_member(victim);
                 get.wait_with_output().unwrap()
             } else {
                 get.output().unwrap()
@@ -119,28 +119,28 @@ fn no_client_mixes_two_clusters() {
     println!("{} operations of one client, {RUNS} runs of `ios put` and `ios get`", completed.load(Ordering::Acquire));
     let after = foreign.status(0).unwrap();
     assert_eq!(
-        (after.revision, after.last, after.sessions),
-        (before.revision, before.last, 0),
+        (after.revision, after.last_index, after.sessions),
+        (before.revision, before.last_index, 0),
         "the foreign cluster was used"
     );
 }
 
 #[test]
 fn client_reports_a_foreign_cluster() {
-    let (mut ours, foreign) = ours_and_foreign();
-    (1..3).for_each(|id| ours.kill(id));
+    let (mut own_cluster, foreign) = start_own_and_foreign_cluster();
+    (1..3).for_each(|id| own_cluster.kill(id));
     let foreign_id = foreign.status(0).unwrap().cluster.unwrap();
-    let expected = format!("{} belongs to cluster {foreign_id}, which has 1 member", ours.client_address(0));
+    let expected = format!("{} belongs to cluster {foreign_id}, which has 1 member", own_cluster.client_address(0));
     for arguments in [&["get", "whose"][..], &["put", "whose", "theirs"], &["transfer"]] {
-        let output = command(&ours, arguments, "500ms").output().unwrap();
+        let output = command(&own_cluster, arguments, "500ms").output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(6) && error.contains(&expected), "{output:?}");
         assert!(error.contains("Name endpoints of one cluster only"), "{error}");
     }
     // Restarting our own members is enough to recover.
-    (1..3).for_each(|id| ours.start_member(id));
+    (1..3).for_each(|id| own_cluster.start_member(id));
     eventually("the cluster is back", || {
-        stdout_text(&command(&ours, &["get", "whose"], "5s").output().unwrap()) == "ours"
+        stdout_text(&command(&own_cluster, &["get", "whose"], "5s").output().unwrap()) == "ours"
     });
     // A client that is given only the foreign cluster's endpoint uses that cluster.
     let foreign_endpoint = foreign.client_address(0).to_string();

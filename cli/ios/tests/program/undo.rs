@@ -1,14 +1,14 @@
 //! `ios undo`, `ios revert` and `ios lock ls` against real members, and their HTTP equivalents.
 
 use crate::fixture::{
-    Cluster, IOS, clean_environment, code_and_text,
+    Cluster, IOS, clean_environment, exit_code_and_output,
     http::send_request,
-    undo::{delete_and_undo_with_a_failover, fill},
+    undo::{delete_and_undo_with_a_failover, write_keys},
 };
 use serde_json::{Value, json};
 
 /// Starts a cluster of one member, and runs each of `lines` as a transaction.
-fn cluster_after(lines: &[&str]) -> Cluster {
+fn cluster_after_transactions(lines: &[&str]) -> Cluster {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     lines.iter().for_each(|line| _ = cluster.ios(&["txn", line]));
@@ -17,15 +17,16 @@ fn cluster_after(lines: &[&str]) -> Cluster {
 
 /// Runs `ios` with the arguments in `line`. Checks its exit code, and that its output contains `expected_text`.
 #[track_caller]
-fn check(cluster: &Cluster, line: &str, expected_code: i32, expected_text: &str) {
-    let (code, text) = code_and_text(cluster.command(&line.split(' ').collect::<Vec<_>>()).env("IOS_TIMEOUT", "15s"));
+fn assert_exit_and_output(cluster: &Cluster, line: &str, expected_code: i32, expected_text: &str) {
+    let (code, text) =
+        exit_code_and_output(cluster.command(&line.split(' ').collect::<Vec<_>>()).env("IOS_TIMEOUT", "15s"));
     assert!(code == expected_code && text.contains(expected_text), "{line}: {code}, {text}");
 }
 
 fn post(cluster: &Cluster, path: &str, body: Value) -> Value {
     let request = format!("POST /v3/{path}");
     let agent = "User-Agent: scheduler\r\n";
-    serde_json::from_slice(&send_request(cluster.http_address(0), &request, agent, body.to_string().as_bytes()).2)
+    serde_json::from_slice(&send_request(cluster.http_address(0), &request, agent, body.to_string().as_bytes()).body)
         .unwrap()
 }
 
@@ -41,7 +42,7 @@ fn undo_restores_large_values_despite_a_failover_and_a_compaction() {
 
 #[test]
 fn nothing_is_written_without_confirmation_and_errors_suggest_a_fix() {
-    let cluster = cluster_after(&["put a 1; put b 1", "put a 2; put b 2"]);
+    let cluster = cluster_after_transactions(&["put a 1; put b 1", "put a 2; put b 2"]);
     for (line, code, expected_text) in [
         ("undo 3", 4, "add --yes"),
         ("undo 3 --dry-run --yes --json", 0, r#"{"action":"restore","key":"a","value":"1"}"#),
@@ -60,20 +61,26 @@ fn nothing_is_written_without_confirmation_and_errors_suggest_a_fix() {
         ("undo 3", 4, "before revision 4 are compacted"),
         ("ls", 0, "a, 1\nb, 2\n"),
     ] {
-        check(&cluster, line, code, expected_text);
+        assert_exit_and_output(&cluster, line, code, expected_text);
     }
 }
 
 #[test]
 fn a_deletion_too_large_for_the_history_reports_which_part_can_be_undone() {
-    let cluster = cluster_after(&[&(0..1001).map(|key| format!("put k{key} v")).collect::<Vec<_>>().join("; ")]);
+    let cluster =
+        cluster_after_transactions(&[&(0..1001).map(|key| format!("put k{key} v")).collect::<Vec<_>>().join("; ")]);
     cluster.ios(&["cluster", "set", "history_bytes=1000"]);
-    check(&cluster, "delete --prefix k", 0, "are compacted; to take back the others: ios undo 4 --prefix=k\n");
+    assert_exit_and_output(
+        &cluster,
+        "delete --prefix k",
+        0,
+        "are compacted; to take back the others: ios undo 4 --prefix=k\n",
+    );
 }
 
 #[test]
 fn http_revert_keeps_writes_made_after_its_preview() {
-    let cluster = cluster_after(&["put k1 1; put k2 1; put z 1", "delete --prefix k; put k3 2; delete z"]);
+    let cluster = cluster_after_transactions(&["put k1 1; put k2 1; put z 1", "delete --prefix k; put k3 2; delete z"]);
     let preview = post(&cluster, "ios/revert", json!({"prefix": "aw==", "to_revision": 2, "dry_run": true}));
     assert_eq!([&preview["restored"], &preview["deleted"], &preview["last_revision"]], ["2", "1", "3"]);
     cluster.ios(&["put", "k2", "new"]);
@@ -92,7 +99,7 @@ fn http_revert_keeps_writes_made_after_its_preview() {
 
 #[test]
 fn locks_of_all_kinds_are_listed_with_holders_and_waiters() {
-    let cluster = cluster_after(&[]);
+    let cluster = cluster_after_transactions(&[]);
     (1..=3).for_each(|id| _ = post(&cluster, "lease/grant", json!({"ID": id, "TTL": 600})));
     post(&cluster, "lock/lock", json!({"name": "YS9i", "lease": 1}));
     post(&cluster, "election/campaign", json!({"name": "ZQ==", "value": "bWU=", "lease": 2}));
@@ -115,20 +122,25 @@ fn locks_of_all_kinds_are_listed_with_holders_and_waiters() {
     let page = post(&cluster, "ios/leases", json!({"cursor": 2, "limit": 1}));
     assert_eq!([&page["leases"][0]["key_count"], &page["leases"][0]["ttl_ms"], &page["cursor"]], ["3", "600000", "3"]);
 
-    check(&cluster, "undo 8", 3, "data/1: it has or had a lease");
-    check(&cluster, "revert --all --to 1 --with-leases --yes", 3, "0 restored, 1 deleted, 6 left alone");
+    assert_exit_and_output(&cluster, "undo 8", 3, "data/1: it has or had a lease");
+    assert_exit_and_output(
+        &cluster,
+        "revert --all --to 1 --with-leases --yes",
+        3,
+        "0 restored, 1 deleted, 6 left alone",
+    );
     // With a command after `--`, `ls` is the name of a lock.
     let mut named_ls = std::process::Command::new(IOS);
     clean_environment(&mut named_ls);
     named_ls.env("IOS_CONFIG", cluster.config()).args(["lock", "ls", "--", "echo", "held"]);
-    assert_eq!(code_and_text(&mut named_ls), (0, "held\n".to_owned()));
+    assert_eq!(exit_code_and_output(&mut named_ls), (0, "held\n".to_owned()));
 }
 
 #[test]
 fn operation_of_several_revisions_is_one_row_and_is_undone_as_a_whole() {
-    let cluster = cluster_after(&[]);
-    fill(&cluster, "a/", 2000);
-    fill(&cluster, "b/", 1500);
+    let cluster = cluster_after_transactions(&[]);
+    write_keys(&cluster, "a/", 2000);
+    write_keys(&cluster, "b/", 1500);
     let file = cluster.config().with_file_name("export");
     std::fs::write(&file, cluster.ios(&["export", "b/"])).unwrap();
     for (line, code, expected_text) in [
@@ -147,28 +159,28 @@ fn operation_of_several_revisions_is_one_row_and_is_undone_as_a_whole() {
         ("compact 12", 0, "OK"),
         ("undo 11 --yes", 3, "only a part of the operation"),
     ] {
-        check(&cluster, line, code, expected_text);
+        assert_exit_and_output(&cluster, line, code, expected_text);
     }
 }
 
 #[test]
 fn undo_of_an_operation_keeps_what_others_wrote_meanwhile() {
-    let cluster = cluster_after(&["put own 1"]);
+    let cluster = cluster_after_transactions(&["put own 1"]);
     for (agent, key) in [("job", "a"), ("other", "b"), ("#3 other", "c"), ("#3 job", "d")] {
         send_request(cluster.http_address(0), &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), b"1");
     }
-    check(&cluster, "undo --yes", 0, "your last change is revision 2");
-    check(&cluster, "undo 3 --yes", 0, "2 deleted");
+    assert_exit_and_output(&cluster, "undo --yes", 0, "your last change is revision 2");
+    assert_exit_and_output(&cluster, "undo 3 --yes", 0, "2 deleted");
     assert_eq!(cluster.ios(&["ls"]), "b, 1\nc, 1\n");
 }
 
 #[test]
 fn undo_never_restores_a_value_from_the_middle_of_an_operation() {
-    let cluster = cluster_after(&["put k old"]);
+    let cluster = cluster_after_transactions(&["put k old"]);
     for (agent, key, value) in [("job", "k", b"bad"), ("other", "b", b"any"), ("#3 job", "k", b"new")] {
         send_request(cluster.http_address(0), &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), value);
     }
-    check(&cluster, "undo 3 --yes", 4, "give the revisions 3..5");
-    check(&cluster, "undo 3..5 --key k --yes", 0, "1 restored");
+    assert_exit_and_output(&cluster, "undo 3 --yes", 4, "give the revisions 3..5");
+    assert_exit_and_output(&cluster, "undo 3..5 --key k --yes", 0, "1 restored");
     assert_eq!(cluster.ios(&["ls"]), "b, any\nk, old\n");
 }

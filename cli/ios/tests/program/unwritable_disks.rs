@@ -1,7 +1,7 @@
 //! Tests of two problems with a member's data directory: it was deleted, so that the member cannot write, or it is
 //! readable by every user.
 
-use crate::fixture::{Cluster, assert_success, doctor::doctor, eventually};
+use crate::fixture::{Cluster, assert_success, doctor::doctor_report, eventually};
 use rustix::process::Signal;
 use std::{
     fs::{self, Permissions},
@@ -28,7 +28,7 @@ fn members_that_all_lost_their_directories_serve_reads_and_reject_writes() {
         let failed_put = cluster.command(&["put", "lost", "2", "--timeout", "2s"]).output().unwrap();
         let stderr = String::from_utf8_lossy(&failed_put.stderr);
         assert!(!failed_put.status.success() && (size == 3 || stderr.contains("disk is full, gone")), "{stderr}");
-        let diagnostics = doctor(&cluster);
+        let diagnostics = doctor_report(&cluster);
         assert!(
             diagnostics.contains("its data directory is gone") && diagnostics.contains("do not stop it"),
             "{diagnostics}"
@@ -46,7 +46,7 @@ fn the_other_members_stay_healthy_when_one_loses_its_directory() {
     eventually("another member leads", || cluster.leader() != lost);
     cluster.ios(&["put", "a", "2"]);
     assert_eq!(cluster.ios(&["get", "a"]), "2\n");
-    let diagnostics = doctor(&cluster);
+    let diagnostics = doctor_report(&cluster);
     let member_label = format!("n{lost} at ");
     assert!(diagnostics.contains("let an empty directory take its place"), "{diagnostics}");
     assert!(

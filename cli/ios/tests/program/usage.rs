@@ -1,9 +1,9 @@
 //! `ios top`, `ios clients`, `ios du`, their HTTP endpoints, and the log line for a slow request.
 
 use crate::fixture::{
-    Cluster, Process, TIMEOUT, code_and_text, connect, eventually,
+    Cluster, Process, TIMEOUT, connect, eventually, exit_code_and_output,
     http::send_request,
-    usage::{all_pages, has_row, post, start_cluster_with_keys},
+    usage::{fetch_all_pages, has_row, post, start_cluster_with_keys},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use expect_test::expect;
@@ -49,7 +49,7 @@ fn top_covers_all_members_protocols_and_workers_and_reports_a_silent_member() {
     });
     drop(store);
     cluster.signal(2, Signal::STOP);
-    let (code, text) = code_and_text(&mut cluster.command(&["top", "--timeout=20s"]));
+    let (code, text) = exit_code_and_output(&mut cluster.command(&["top", "--timeout=20s"]));
     assert!(code == 8 && text.contains("REQ/S") && text.contains("the clients of n2 are missing"), "{code} {text}");
 }
 
@@ -127,7 +127,7 @@ fn du_and_the_key_tree_add_up_keys_and_history() {
         3B      /a/
     "#]]
     .assert_eq(&cluster.ios(&["du", "--depth", "2"]));
-    let rows = |path, request| all_pages(&cluster, path, request).0;
+    let rows = |path, request| fetch_all_pages(&cluster, path, request).0;
     assert_eq!(rows("/v3/ios/du", json!({"limit": 1})), json!({"/a/": 3, "top": 1}));
     assert_eq!(rows("/v3/ios/du", json!({"prefix": "L2Ev", "limit": 2})), json!({"/a/": 1, "/a/2": 1, "/a/x/": 1}));
     assert_eq!(rows("/v3/ios/du", json!({"history": true, "limit": 1})), json!({"/a/": 4, "gone/": 2, "": 1}));

@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::{Cluster, eventually, pages::transcript},
-    locking::{RunningCommand, one_member, wait_for_lines},
+    locking::{RunningCommand, start_one_member, wait_for_lines},
 };
 use iosdb_client::Store;
 use std::{
@@ -32,7 +32,7 @@ impl WatchProcess {
         Self { child, lines, _stderr: stderr }
     }
 
-    fn line(&mut self) -> String {
+    fn next_line(&mut self) -> String {
         self.lines.next().expect("the watch is still running").unwrap()
     }
 }
@@ -62,7 +62,7 @@ fn a_watch_prints_each_change_once_while_members_are_restarted() {
     cluster.ios(&["delete", "conf/a"]);
     let mut last_revision = 0;
     let mut next_event = || {
-        let line = watcher.line();
+        let line = watcher.next_line();
         let (revision, event) = line.split_once(' ').unwrap();
         let revision: u64 = revision.parse().unwrap();
         assert!(revision > last_revision, "{line}");
@@ -74,15 +74,15 @@ fn a_watch_prints_each_change_once_while_members_are_restarted() {
     }
     assert_eq!(next_event(), "delete conf/a");
     let mut replay = WatchProcess::start(&cluster, &["--key", "conf/a", "--from", "1", "-o", "json"]);
-    let first: serde_json::Value = serde_json::from_str(&replay.line()).unwrap();
+    let first: serde_json::Value = serde_json::from_str(&replay.next_line()).unwrap();
     assert_eq!((&first["event"], &first["value"], &first["version"]), (&"put".into(), &"0".into(), &1.into()));
-    let second: serde_json::Value = serde_json::from_str(&replay.line()).unwrap();
+    let second: serde_json::Value = serde_json::from_str(&replay.next_line()).unwrap();
     assert_eq!((&second["value"], &second["previous"]["value"]), (&"1".into(), &"0".into()));
 }
 
 #[test]
 fn the_exec_command_runs_at_startup_and_events_that_arrive_while_it_runs_are_coalesced() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     cluster.ios(&["put", "conf/a", "1"]);
     let script = "echo $IOS_EVENT,$IOS_KEY,$IOS_REVISION >> runs; until [ -e go ]; do sleep 0.01; done";
     let _watcher = RunningCommand::start(&cluster, &["watch", "conf/", "--exec", script]);
@@ -103,7 +103,7 @@ fn the_exec_command_runs_at_startup_and_events_that_arrive_while_it_runs_are_coa
 
 #[test]
 fn a_failed_exec_command_is_retried_with_backoff() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     let watcher = RunningCommand::start(&cluster, &["watch", "conf/", "--exec", "echo >> runs; exit 7"]);
     watcher.wait_for_notice("exit code 7; it runs again in 1s");
     watcher.wait_for_notice("exit code 7; it runs again in 2s");
@@ -112,7 +112,7 @@ fn a_failed_exec_command_is_retried_with_backoff() {
 
 #[test]
 fn watch_with_exec_continues_after_compaction() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     (0..4).for_each(|_| _ = cluster.ios(&["put", "conf/a", "1"]));
     let latest: serde_json::Value = serde_json::from_str(&cluster.ios(&["get", "conf/a", "-o", "json"])).unwrap();
     cluster.ios(&["compact", &latest["revision"].to_string()]);
@@ -138,7 +138,7 @@ fn watching_page_transcripts_match() {
         }
     }
     let (mut watcher, expected_events) = watcher.expect("the page shows a watch");
-    expected_events.lines().for_each(|line| assert_eq!(watcher.line(), line));
+    expected_events.lines().for_each(|line| assert_eq!(watcher.next_line(), line));
 }
 
 #[test]
@@ -150,17 +150,17 @@ fn every_deletion_of_a_large_revision_has_its_previous_value() {
     cluster.ios(&["txn", "delete --prefix big/"]);
     cluster.ios(&["put", "big/last", "1"]);
     for key in 0..9 {
-        let line = watcher.line();
+        let line = watcher.next_line();
         assert!(line.contains(&format!("big/{key}")) && line.len() > 600_000, "deletion {key}");
     }
-    assert!(watcher.line().contains("big/last"));
+    assert!(watcher.next_line().contains("big/last"));
 }
 
 #[test]
 fn a_watch_from_revision_zero_begins_now_as_in_etcdctl() {
-    let (cluster, _) = one_member();
+    let (cluster, _) = start_one_member();
     cluster.ios(&["put", "conf/a", "old"]);
     let mut watcher = WatchProcess::start(&cluster, &["conf/", "--prefix", "--rev", "0"]);
     cluster.ios(&["put", "conf/a", "new"]);
-    assert!(watcher.line().ends_with("put conf/a, new"));
+    assert!(watcher.next_line().ends_with("put conf/a, new"));
 }

@@ -78,8 +78,8 @@ pub fn backticked(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// Whether a text is meant as a path in this tree: it begins with a top-level directory. Paths in generated directories do
-/// not count.
+/// Whether a text is meant as a path in this tree: it begins with a top-level directory. Paths in generated directories
+/// do not count.
 fn is_path(tree: &Tree, text: &str) -> bool {
     let Some((dir, rest)) = text.split_once('/') else { return false };
     let is_generated = text.split('/').any(|part| GENERATED_DIRECTORIES.contains(&part));

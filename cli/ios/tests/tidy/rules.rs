@@ -436,8 +436,8 @@ pub fn dependencies(manifest: &toml::Table) -> impl Iterator<Item = (String, &to
     tables.flatten().map(|(name, spec)| (name.clone(), spec))
 }
 
-/// The replica never names `Inbox`. With an inbox, a handler could turn a message that it has built itself into a `Vote`
-/// or a `Chosen`, as `core/node/src/paxos/evidence.rs` explains.
+/// The replica never names `Inbox`. With an inbox, a handler could turn a message that it has built itself into a
+/// `Vote` or a `Chosen`, as `core/node/src/paxos/evidence.rs` explains.
 pub fn inbox_in_the_replica(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.files_with_suffix(".rs") {

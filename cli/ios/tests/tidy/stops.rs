@@ -15,7 +15,7 @@ const ENUMS: [(&str, &str, &[&str]); 10] = [
     ("LinkRejection", "core/node/src/message/peer.rs", &[]),
     ("JoinBlocker", "core/node/src/lifecycle/startup.rs", &[]),
     ("Fault", "core/node/src/interface/fault.rs", &[]),
-    ("End", "runtime/server/src/event_loop/mod.rs", &["Stopped", "Fenced"]),
+    ("ExitReason", "runtime/server/src/event_loop/mod.rs", &["Stopped", "Fenced"]),
     ("StartRejection", "core/node/src/lifecycle/startup.rs", &[]),
     ("DirectoryError", "runtime/server/src/directory/mod.rs", &[]),
     ("JournalError", "core/node/src/journal/error.rs", &[]),

@@ -50,7 +50,7 @@ pub enum ReadError {
 }
 
 /// The contents of a backup whose checksum has been verified.
-pub struct Restored<S> {
+pub struct RestoredBackup<S> {
     pub head: Head,
     /// The uncompressed size of the backup.
     pub bytes: u64,
@@ -75,7 +75,7 @@ pub fn read<S: Service>(
     input: impl Read,
     configuration: &Configuration,
     mut service: S,
-) -> Result<Restored<S>, ReadError> {
+) -> Result<RestoredBackup<S>, ReadError> {
     let mut input = BufReader::with_capacity(CHUNK_BYTES, input);
     let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line)?;
@@ -138,7 +138,7 @@ pub fn read<S: Service>(
     if trailer != expected_checksum || state.revision() != head.revision {
         return Err(ReadError::Corrupted);
     }
-    Ok(Restored {
+    Ok(RestoredBackup {
         head,
         bytes: bytes + (line.len() + trailer.len()) as u64,
         state,

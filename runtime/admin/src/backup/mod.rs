@@ -5,7 +5,7 @@
 mod file;
 mod snapshot_copy;
 
-pub use file::{ReadError, Restored, Sha256, ends_with_checksum, read};
+pub use file::{ReadError, RestoredBackup, Sha256, ends_with_checksum, read};
 pub use snapshot_copy::SnapshotCopy;
 
 use crate::{
@@ -29,7 +29,7 @@ const FAILED_COPIES_MAX: usize = 6;
 
 /// Why no member has provided its snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum NoBackup {
+pub enum SnapshotSourceError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error("no backup was taken: {0}")]
@@ -41,13 +41,13 @@ pub enum NoBackup {
 }
 
 /// A member that can provide a snapshot.
-pub struct Source {
+pub struct SnapshotSource {
     endpoint: String,
     is_relayed: bool,
     status: Status,
 }
 
-impl Source {
+impl SnapshotSource {
     /// The member's id and address, for messages.
     pub fn name(&self) -> String {
         format!("{} at {}", self.status.node, self.endpoint)
@@ -60,7 +60,7 @@ impl Source {
         let snapshot = copy.snapshot();
         // The backups of a series are ordered by their dates, so the date comes from the cluster and not from this
         // machine's clock.
-        let unix_ns = self.status.time_of_day.0.saturating_mul(1_000_000);
+        let unix_ns = self.status.wall_clock_time.0.saturating_mul(1_000_000);
         let head = Head::new(cluster, copy.node, unix_ns, snapshot.revision, snapshot.meta.index);
         Ok((copy, head))
     }
@@ -75,10 +75,10 @@ pub enum CopyError<E> {
     Fatal(E),
 }
 
-impl<E: From<NoBackup>> From<io::Error> for CopyError<E> {
+impl<E: From<SnapshotSourceError>> From<io::Error> for CopyError<E> {
     fn from(error: io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<MemberError>()) {
-            Some(denial) if denial.is_denial() => Self::Fatal(NoBackup::Denied(denial.clone()).into()),
+            Some(denial) if denial.is_denial() => Self::Fatal(SnapshotSourceError::Denied(denial.clone()).into()),
             _ => Self::Member(error),
         }
     }
@@ -89,11 +89,11 @@ pub fn not_a_snapshot(_: SnapshotError) -> io::Error {
 }
 
 /// Calls `copy` for one member after another until it succeeds. Only members that have reached `revision` are used.
-pub fn copy_from_any<T, E: From<NoBackup>>(
+pub fn copy_from_any<T, E: From<SnapshotSourceError>>(
     access: &Cluster,
     cluster: ClusterId,
     revision: Revision,
-    mut copy: impl FnMut(&Source) -> Result<T, CopyError<E>>,
+    mut copy: impl FnMut(&SnapshotSource) -> Result<T, CopyError<E>>,
 ) -> Result<T, E> {
     let mut clock = Clock::default();
     let deadline = clock.now() + access.timeout;
@@ -102,7 +102,7 @@ pub fn copy_from_any<T, E: From<NoBackup>>(
         // The addresses that members advertise may be unreachable from this machine. So they are tried only after a
         // copy from the given endpoints has failed, or half of the timeout has passed.
         let tries_all = !errors.0.is_empty() || deadline.since(clock.now()).times(2) < access.timeout;
-        for source in sources(access, cluster, revision, tries_all)? {
+        for source in rank_sources(access, cluster, revision, tries_all)? {
             match copy(&source) {
                 Ok(copied) => return Ok(copied),
                 Err(CopyError::Fatal(error)) => return Err(error),
@@ -112,8 +112,8 @@ pub fn copy_from_any<T, E: From<NoBackup>>(
         if tries_all && (errors.0.len() >= FAILED_COPIES_MAX || clock.now() >= deadline) {
             errors.0.dedup_by_key(|(member, error)| format!("{member}: {error}"));
             return Err(E::from(match errors.0.is_empty() {
-                true => NoBackup::NoSource(revision),
-                false => NoBackup::CopiesFailed(errors),
+                true => SnapshotSourceError::NoSource(revision),
+                false => SnapshotSourceError::CopiesFailed(errors),
             }));
         }
         wait(RETRY_DELAY);
@@ -122,16 +122,21 @@ pub fn copy_from_any<T, E: From<NoBackup>>(
 
 /// The members that have reached `revision`, best source first. Members that responded directly come before those whose
 /// report was relayed. Within each group the leader comes last, and the others are sorted by descending applied index.
-fn sources(access: &Cluster, cluster: ClusterId, revision: Revision, tries_all: bool) -> Result<Vec<Source>, NoBackup> {
-    let to_source = |PolledMember { endpoint, through, response, .. }| {
-        Some(Source { endpoint, is_relayed: through.is_some(), status: response.ok()?.status })
+fn rank_sources(
+    access: &Cluster,
+    cluster: ClusterId,
+    revision: Revision,
+    tries_all: bool,
+) -> Result<Vec<SnapshotSource>, SnapshotSourceError> {
+    let to_source = |PolledMember { endpoint, relayed_by: through, response, .. }| {
+        Some(SnapshotSource { endpoint, is_relayed: through.is_some(), status: response.ok()?.status })
     };
     let members = if tries_all { members::query_all(access)? } else { members::query_reachable(access)? };
     let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
     if let Some(denial) = denial.filter(|_| members::statuses(&members).next().is_none()) {
-        return Err(NoBackup::Denied(denial.clone()));
+        return Err(SnapshotSourceError::Denied(denial.clone()));
     }
-    let mut sources: Vec<Source> = members.into_iter().filter_map(to_source).collect();
+    let mut sources: Vec<SnapshotSource> = members.into_iter().filter_map(to_source).collect();
     sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
     sources.retain(|source| tries_all || !source.is_relayed);
     sources.sort_by_key(|source| {

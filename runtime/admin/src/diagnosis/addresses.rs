@@ -5,14 +5,14 @@ use super::{
     hint::{Hint, restart, start},
 };
 use crate::{access::access_hint, members::PolledMember};
-use iosdb_config::shell_commands::{find_listener, quoted};
+use iosdb_config::shell_commands::{find_listener_command, quoted};
 use iosdb_core::{NodeId, message::Report};
 use iosdb_server::conditions::LISTENS_ON_LOOPBACK;
 
 pub(super) const ADDRESSES_DIFFER: &str = "addresses-differ";
 
 /// An address that differs between this member's configuration and the most common configuration.
-struct Difference<'a> {
+struct AddressDifference<'a> {
     /// The key in `ios.toml`: `peer` or `client`.
     key: &'static str,
     /// The member that the address belongs to.
@@ -42,7 +42,7 @@ pub(super) fn harmless_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
-    let address = subject.report.host.loopback.as_ref()?;
+    let address = subject.report.host.loopback_peer_address.as_ref()?;
     let description = LISTENS_ON_LOOPBACK.describe(subject.report)?;
     let first_step = format!(
         "correct the entry for its host name in /etc/hosts on its machine, or set listen_peer = \"0.0.0.0:{}\" and \
@@ -63,7 +63,7 @@ pub(super) fn wrong_port(member: &PolledMember, members: &[PolledMember]) -> Opt
     let next_step = if member.node.is_some() {
         let mut next_step = start(member, members)
             .preceded_by("if its `client` address is right, stop the process that uses that port");
-        next_step.commands.insert(0, find_listener(port));
+        next_step.commands.insert(0, find_listener_command(port));
         next_step
     } else {
         "specify the `client` address of a member with --endpoints".into()
@@ -72,7 +72,7 @@ pub(super) fn wrong_port(member: &PolledMember, members: &[PolledMember]) -> Opt
 }
 
 /// The hint for a member that its peers can reach, although this machine cannot connect to its client port.
-pub(super) fn unreachable(member: &PolledMember) -> Hint {
+pub(super) fn unreachable_hint(member: &PolledMember) -> Hint {
     let host = member.endpoint.rsplit_once(':').map_or("", |(host, _)| host);
     let mut text = format!("check that it listens on {} (`ss -ltn` there), and check the firewalls", member.endpoint);
     if member.endpoint.parse::<std::net::SocketAddr>().is_err() {
@@ -86,17 +86,17 @@ pub(super) fn unreachable(member: &PolledMember) -> Hint {
 
 /// Whether an address mismatch explains why `subject` has no connection to `peer`.
 pub(super) fn explains_missing_link(subject: &Subject<'_>, peer: NodeId) -> bool {
-    let mut reports = subject.others().filter(|other| other.status.node == peer);
+    let mut reports = subject.other_reports().filter(|other| other.status.node == peer);
     reports.any(|other| other.host.peer_addresses != subject.report.host.peer_addresses)
 }
 
 fn is_harmful(subject: &Subject<'_>) -> bool {
     let misleads_clients =
-        |difference: &Difference<'_>| difference.key == "client" && difference.node == subject.status.node;
+        |difference: &AddressDifference<'_>| difference.key == "client" && difference.node == subject.status.node;
     !subject.missing_peers().is_empty() || differences(subject).iter().any(misleads_clients)
 }
 
-fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {
+fn differences<'a>(subject: &'a Subject<'_>) -> Vec<AddressDifference<'a>> {
     let Some(other) =
         subject.more_common_report(|report| (report.host.peer_addresses.clone(), report.client_addresses.clone()))
     else {
@@ -108,7 +108,7 @@ fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {
     let differences = maps.into_iter().flat_map(|(key, own_map, common_map)| {
         own_map.iter().filter_map(move |(node, own_address)| {
             let common_address = common_map.get(node).filter(|address| *address != own_address)?;
-            Some(Difference { key, node: *node, own_address, common_address })
+            Some(AddressDifference { key, node: *node, own_address, common_address })
         })
     });
     differences.collect()
@@ -116,7 +116,7 @@ fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {
 
 fn diagnose_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let differences = differences(subject);
-    let list = |address: fn(&Difference<'_>) -> String| {
+    let list = |address: fn(&AddressDifference<'_>) -> String| {
         let entries = differences.iter().map(|difference| {
             format!("{} = \"{}\" for member {}", difference.key, address(difference), difference.node.0)
         });

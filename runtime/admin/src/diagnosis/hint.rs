@@ -4,9 +4,9 @@ use super::{LastResort, statuses};
 use crate::{
     members::{PolledMember, StartInfo, is_embedded},
     package,
-    serve_command::{Manager, pod_of},
+    serve_command::{ProcessManager, stateful_set_pod},
 };
-use iosdb_config::shell_commands::{move_aside, program, quoted};
+use iosdb_config::shell_commands::{move_aside_command, program, quoted};
 use iosdb_core::{
     View,
     message::{Quarantine, ReportedRole},
@@ -55,9 +55,9 @@ impl Hint {
 /// The hint to start a stopped member.
 pub fn start(member: &PolledMember, members: &[PolledMember]) -> Hint {
     match (&member.start, member.node) {
-        (Some(start), _) => match (start.manager(), pod_of(&start.startup_options.client)) {
-            (Manager::Container, _) => "start its container; if that stops again, its log says why".into(),
-            (Manager::StatefulSet, Some((kubectl, pod))) => {
+        (Some(start), _) => match (start.manager(), stateful_set_pod(&start.startup_options.client)) {
+            (ProcessManager::Container, _) => "start its container; if that stops again, its log says why".into(),
+            (ProcessManager::StatefulSet, Some((kubectl, pod))) => {
                 let commands = [format!("{kubectl} describe pod {pod}"), format!("{kubectl} logs {pod} --tail 20")];
                 Hint::at(member, "Kubernetes starts it again; if this lasts, see why", commands)
             }
@@ -80,9 +80,9 @@ pub fn start(member: &PolledMember, members: &[PolledMember]) -> Hint {
 pub fn restart(member: &PolledMember) -> Hint {
     let Some(start) = &member.start else { return "restart it".into() };
     let command = match start.manager() {
-        Manager::Container => return "restart its container".into(),
-        Manager::Systemd | Manager::StatefulSet => start.command(),
-        Manager::Shell => format!("{} && {}", start.startup_options.stop, start.command()),
+        ProcessManager::Container => return "restart its container".into(),
+        ProcessManager::Systemd | ProcessManager::StatefulSet => start.command(),
+        ProcessManager::Shell => format!("{} && {}", start.startup_options.stop, start.command()),
     };
     Hint::at(member, "restart it", [command])
 }
@@ -93,13 +93,13 @@ pub fn ios_command(member: &PolledMember, text: &str, arguments: &str) -> Hint {
     match member
         .start
         .as_ref()
-        .map(|start| (start.manager(), &*start.startup_options.config, pod_of(&start.startup_options.client)))
+        .map(|start| (start.manager(), &*start.startup_options.config, stateful_set_pod(&start.startup_options.client)))
     {
-        Some((Manager::Systemd, package::CONFIG, _)) => Hint::at(member, text, [format!("ios {arguments}")]),
-        Some((Manager::StatefulSet, _, Some((kubectl, pod)))) => {
+        Some((ProcessManager::Systemd, package::CONFIG, _)) => Hint::at(member, text, [format!("ios {arguments}")]),
+        Some((ProcessManager::StatefulSet, _, Some((kubectl, pod)))) => {
             Hint::at(member, text, [format!("{kubectl} exec {pod} -- ios {arguments}")])
         }
-        _ => Hint::with_commands(text, [format!("ios {arguments} --endpoints {}", quoted(member.route()))]),
+        _ => Hint::with_commands(text, [format!("ios {arguments} --endpoints {}", quoted(member.queried_address()))]),
     }
 }
 
@@ -124,8 +124,8 @@ fn prepare(member: &PolledMember, members: &[PolledMember]) -> Hint {
     let text = "if the others were restored from a backup, repeat that `ios restore` for this member; otherwise, if it \
         has never run, format its directory";
     match &member.start {
-        Some(start) if start.manager() == Manager::StatefulSet => ios_command(member, text, "init"),
-        Some(start) if start.manager() == Manager::Systemd && start.startup_options.data == package::DATA => {
+        Some(start) if start.manager() == ProcessManager::StatefulSet => ios_command(member, text, "init"),
+        Some(start) if start.manager() == ProcessManager::Systemd && start.startup_options.data == package::DATA => {
             Hint::at(member, text, [format!("ios init --id {id} && {}", package::ENABLE)])
         }
         _ => format!("{text}: `ios init --id {id} --config FILE --data DIRECTORY`").into(),
@@ -133,8 +133,8 @@ fn prepare(member: &PolledMember, members: &[PolledMember]) -> Hint {
 }
 
 /// The only recovery procedure for a disk that is lost while [`is_bootstrap_incomplete`] holds.
-pub const REBUILD: &str = "if a disk is lost and all remaining members keep the role `bootstrapping`, keep every \
-    directory and rebuild the cluster from them, see `ios recover --help`";
+pub const REBUILD_PROCEDURE: &str = "if a disk is lost and all remaining members keep the role `bootstrapping`, keep \
+    every directory and rebuild the cluster from them, see `ios recover --help`";
 
 /// Whether the members have agreed on a cluster id, but no member that responds has completed the bootstrap. Only the
 /// original data directories can complete it, because the cluster id is derived from their ids.
@@ -174,9 +174,9 @@ fn replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
             .into();
     }
     if is_bootstrap_incomplete(members) {
-        return REBUILD.into();
+        return REBUILD_PROCEDURE.into();
     }
-    let join_options = format!("--join {} --replace", other_endpoint(member, members));
+    let join_options = format!("--join {} --replace", other_member_endpoint(member, members));
     let text = "if its data is lost, let an empty directory take its place";
     let Some(start) = &member.start else {
         if is_embedded(members) {
@@ -187,14 +187,14 @@ fn replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
     // `--join` can be added only to a member that is started from a shell. A member under a service manager must be
     // started by that manager, because no process outside the service may use its directory.
     match start.manager() {
-        Manager::Shell => LastResort::at(member, text, [format!("{} {join_options}", start.command())]),
-        Manager::Systemd => {
+        ProcessManager::Shell => LastResort::at(member, text, [format!("{} {join_options}", start.command())]),
+        ProcessManager::Systemd => {
             let replace_command =
                 ios_command(member, "", &format!("member replace {id} --timeout 10m")).commands.concat();
             let text = format!("{text} (that needs `replace = \"auto\"`, as in the package)");
             LastResort::at(member, &text, [start.startup_options.start.clone(), replace_command])
         }
-        Manager::StatefulSet | Manager::Container => {
+        ProcessManager::StatefulSet | ProcessManager::Container => {
             "if its data is lost, start it with an empty volume: with `replace = \"auto\"`, it joins by itself".into()
         }
     }
@@ -205,15 +205,18 @@ pub fn stop_and_replace(member: &PolledMember, members: &[PolledMember]) -> Last
     let mut last_resort = replace(member, members);
     if let Some(StartInfo { startup_options, .. }) = member.start.as_ref().filter(|_| !last_resort.commands.is_empty())
     {
-        let empty_directory =
-            format!("[ ! -e {}/member ] || {}", quoted(&startup_options.data), move_aside(&startup_options.data));
+        let empty_directory = format!(
+            "[ ! -e {}/member ] || {}",
+            quoted(&startup_options.data),
+            move_aside_command(&startup_options.data)
+        );
         last_resort.commands.splice(0..0, [startup_options.stop.clone(), empty_directory]);
     }
     last_resort
 }
 
 /// The client address of another member through which `member` can join, quoted for a shell.
-fn other_endpoint(member: &PolledMember, members: &[PolledMember]) -> String {
+fn other_member_endpoint(member: &PolledMember, members: &[PolledMember]) -> String {
     let conflicting_endpoint = match member.quarantine() {
         Some(Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) => other.addresses.client.as_ref(),
         _ => None,

@@ -55,7 +55,7 @@ const DESTRUCTIVE_STEPS: &[&str] = &[
     "empty volume",
     "empty its directory",
     "ios delete",
-    // Matches the command of `shell_commands::move_aside`, whose source path ends like this.
+    // Matches the command of `shell_commands::move_aside_command`, whose source path ends like this.
     "/member \"",
 ];
 
@@ -77,7 +77,7 @@ pub(super) fn misplaced_step(hint: &Hint) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_config::shell_commands::move_aside;
+    use iosdb_config::shell_commands::move_aside_command;
 
     #[test]
     fn a_destructive_step_is_misplaced_unless_it_stands_alone_in_a_last_resort() {
@@ -88,7 +88,7 @@ mod tests {
         };
         let misplaced = [
             Hint::from("start it, or run `ios recover takeover d`"),
-            Hint { commands: vec![move_aside("/d")], ..safe() },
+            Hint { commands: vec![move_aside_command("/d")], ..safe() },
             last_resort("if it is lost", &["kill 1 && ios recover takeover d"]),
             last_resort("if it is lost, run `etcdctl member remove 1; etcdctl member add a`", &[]),
         ];

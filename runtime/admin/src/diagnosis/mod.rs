@@ -15,12 +15,12 @@ pub use last_resort::LastResort;
 pub use text::{format_duration, last_resorts_section};
 
 use crate::{
-    members::{NoReport, PolledMember, StartInfo, leader, leader_of, statuses},
-    serve_command::Manager,
+    members::{PolledMember, ReportError, StartInfo, leader, leader_of, statuses},
+    serve_command::ProcessManager,
 };
 use Check::{CrossMember, Local};
 use hint::{Hint, is_bootstrap_incomplete, is_new_cluster, or_without_data, restart, start, stop_and_replace};
-use iosdb_config::shell_commands::{find_listener, quoted};
+use iosdb_config::shell_commands::{find_listener_command, quoted};
 use iosdb_core::{
     Nanos, NodeId,
     message::{Rejection, Report, ReportedRole, Status, Storage},
@@ -83,7 +83,7 @@ const CLUSTER_WIDE_CONDITIONS: [&Condition; 5] = [
 ];
 
 /// If several members report the same cluster-wide condition, merges their diagnostics into one about the cluster.
-pub fn merge_shared(diagnostics: impl IntoIterator<Item = Diagnostic>) -> Vec<Diagnostic> {
+pub fn merge_cluster_wide(diagnostics: impl IntoIterator<Item = Diagnostic>) -> Vec<Diagnostic> {
     let mut merged: Vec<Diagnostic> = Vec::new();
     for diagnostic in diagnostics {
         let is_shared = CLUSTER_WIDE_CONDITIONS.iter().any(|condition| condition.name == diagnostic.name);
@@ -226,15 +226,15 @@ fn problem(description: impl Into<String>, next_step: impl Into<Hint>) -> Option
 impl Subject<'_> {
     /// The reports of all other members that are not quarantined, whichever cluster they belong to, with their
     /// positions in `members`.
-    fn all_others(&self) -> impl Iterator<Item = (usize, &Report)> {
+    fn all_other_reports(&self) -> impl Iterator<Item = (usize, &Report)> {
         let reports =
             self.members.iter().enumerate().filter_map(|(index, other)| Some((index, other.response.as_ref().ok()?)));
         reports.filter(|(index, other)| *index != self.position && other.quarantine.is_none())
     }
 
     /// The reports of the other members in this member's cluster.
-    fn others(&self) -> impl Iterator<Item = &Report> {
-        self.all_others().map(|(_, other)| other).filter(|other| other.status.cluster == self.status.cluster)
+    fn other_reports(&self) -> impl Iterator<Item = &Report> {
+        self.all_other_reports().map(|(_, other)| other).filter(|other| other.status.cluster == self.status.cluster)
     }
 
     /// The peers to which the examined member has no connection.
@@ -246,7 +246,7 @@ impl Subject<'_> {
     fn config_file(&self) -> String {
         match &self.member.start {
             Some(start) if start.has_etcd_flags() => "its flags or IOS_ variables".to_owned(),
-            Some(start) if start.manager() == Manager::StatefulSet => "the values of its chart".to_owned(),
+            Some(start) if start.manager() == ProcessManager::StatefulSet => "the values of its chart".to_owned(),
             Some(start) if !start.startup_options.config.is_empty() => quoted(&start.startup_options.config),
             _ => "its configuration".to_owned(),
         }
@@ -266,27 +266,27 @@ impl Subject<'_> {
     /// of a member with that value.
     fn more_common_report<T: PartialEq>(&self, property: impl Fn(&Report) -> T) -> Option<&Report> {
         let own_value = property(self.report);
-        let own_count = 1 + self.all_others().filter(|(_, other)| property(other) == own_value).count();
-        let wins = |(index, other): &(usize, &Report)| {
+        let own_count = 1 + self.all_other_reports().filter(|(_, other)| property(other) == own_value).count();
+        let is_more_common = |(index, other): &(usize, &Report)| {
             let their_value = property(other);
-            let their_count = self.all_others().filter(|(_, third)| property(third) == their_value).count();
+            let their_count = self.all_other_reports().filter(|(_, third)| property(third) == their_value).count();
             // In a tie, the value of the member that comes first in the list wins.
             their_value != own_value && (their_count > own_count || their_count == own_count && *index < self.position)
         };
-        self.all_others().find(wins).map(|(_, other)| other)
+        self.all_other_reports().find(is_more_common).map(|(_, other)| other)
     }
 }
 
 // ---- Current problems.
 
-fn unresponsive(member: &PolledMember, error: &NoReport, members: &[PolledMember]) -> Diagnosis {
+fn unresponsive(member: &PolledMember, error: &ReportError, members: &[PolledMember]) -> Diagnosis {
     if let Some(problem) = addresses::wrong_port(member, members) {
         return problem;
     }
     if member.waits_without_data() {
-        return ("it runs, but its data directory is empty".to_owned(), without_data(member, members));
+        return ("it runs, but its data directory is empty".to_owned(), lost_data_hint(member, members));
     }
-    if matches!(error, NoReport::Failed(MemberError::Refused(Rejection::NotReady))) {
+    if matches!(error, ReportError::Failed(MemberError::Refused(Rejection::NotReady))) {
         let hint = "wait until the member has read its data; if this persists, its log says what it is waiting for";
         return ("it is still starting".to_owned(), hint.into());
     }
@@ -294,7 +294,7 @@ fn unresponsive(member: &PolledMember, error: &NoReport, members: &[PolledMember
     if member.node.as_ref().is_some_and(is_reachable_by_peers) {
         let description = format!("it runs, but does not answer from here ({error})");
         if !member.is_connected {
-            return (description, addresses::unreachable(member));
+            return (description, addresses::unreachable_hint(member));
         }
         let mut hint = restart(member);
         // A hung process might never handle SIGTERM, so the hint uses SIGKILL. A service manager escalates to SIGKILL
@@ -324,7 +324,7 @@ fn unresponsive(member: &PolledMember, error: &NoReport, members: &[PolledMember
     if let Some(port) = port.filter(|_| member.is_connected) {
         let description = format!("a process listens at its address, but does not answer as a member ({error})");
         let mut hint = start(member, members).preceded_by("find that process and stop it");
-        hint.commands.insert(0, find_listener(port));
+        hint.commands.insert(0, find_listener_command(port));
         return (description, hint);
     }
     let mut hint = start(member, members);
@@ -335,7 +335,10 @@ fn unresponsive(member: &PolledMember, error: &NoReport, members: &[PolledMember
     } else if statuses(members).next().is_none() {
         // No member responds, so nothing more is known. The hint does not mention a lost disk, because a new disk would
         // have no cluster to join.
-    } else if members.iter().any(|other| other.response.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
+    } else if members
+        .iter()
+        .any(|other| other.response.as_ref().is_ok_and(|report| report.host.loopback_peer_address.is_some()))
+    {
         hint.text +=
             " (if it is running, its own machine may also resolve its host name to a loopback address: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
@@ -345,7 +348,7 @@ fn unresponsive(member: &PolledMember, error: &NoReport, members: &[PolledMember
     (format!("it does not answer ({error})"), hint)
 }
 
-fn without_data(member: &PolledMember, members: &[PolledMember]) -> Hint {
+fn lost_data_hint(member: &PolledMember, members: &[PolledMember]) -> Hint {
     let mount = "if its disk is not mounted, mount it and restart the member";
     if is_new_cluster(members) || is_bootstrap_incomplete(members) {
         return or_without_data(mount.into(), member, members);
@@ -391,7 +394,7 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn id_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
-    let known_addresses = subject.others().chain([subject.report]).flat_map(|report| &report.client_addresses);
+    let known_addresses = subject.other_reports().chain([subject.report]).flat_map(|report| &report.client_addresses);
     let mut expected =
         known_addresses.filter(|(_, address)| **address == subject.member.endpoint).map(|(node, _)| node);
     let expected = expected.find(|node| **node != subject.status.node)?;
@@ -405,7 +408,7 @@ fn id_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 
 fn state_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let Status { applied, state_hash, .. } = subject.status;
-    let comparable = subject.others().map(|other| &other.status).filter(|other| other.applied == *applied);
+    let comparable = subject.other_reports().map(|other| &other.status).filter(|other| other.applied == *applied);
     let (agreeing, differing): (Vec<&Status>, _) = comparable.partition(|other| other.state_hash == *state_hash);
     // The examined member is reported only if its hash is not shared by a majority of the members at this index.
     // Otherwise the diagnostic goes to the members that differ.
@@ -429,7 +432,7 @@ fn stale_view(subject: &Subject<'_>) -> Option<Diagnosis> {
 
 fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
     // The lag is computed here, because a partitioned member does not know the commit index of the others.
-    let highest_commit = subject.others().map(|other| other.status.commit_index.0).max().unwrap_or(0);
+    let highest_commit = subject.other_reports().map(|other| other.status.commit_index.0).max().unwrap_or(0);
     let lag = highest_commit.saturating_sub(subject.status.applied.0);
     let description = (lag > conditions::LAG_MAX).then(|| format!("it is {lag} entries behind"));
     let next_step =

@@ -2,20 +2,20 @@
 
 use super::{
     LastResort, Subject,
-    hint::{Hint, REBUILD, recover, stop_and_replace},
+    hint::{Hint, REBUILD_PROCEDURE, recover, stop_and_replace},
 };
 use crate::{
     members::{PolledMember, StartInfo, leader},
-    serve_command::Manager,
+    serve_command::ProcessManager,
 };
-use iosdb_config::shell_commands::{move_aside, quoted};
+use iosdb_config::shell_commands::{move_aside_command, quoted};
 use iosdb_core::{
     Addresses, DataDirectoryId, NodeId,
     lifecycle::role_after_takeover,
     message::{Handshake, LinkRejection, Quarantine, Relation, Report},
 };
 
-const SAVE_WRITES: &str = "`ios recover --help` says how to save the writes of the side that is given up";
+const SAVE_WRITES_HINT: &str = "`ios recover --help` says how to save the writes of the side that is given up";
 
 pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
     let member = subject.member;
@@ -30,7 +30,7 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
                 exists, start the member from it";
             Hint::from(text).with_last_resort(stop_and_replace(member, subject.members))
         }
-        Quarantine::Forked => Hint::from(format!("keep its files: {SAVE_WRITES}"))
+        Quarantine::Forked => Hint::from(format!("keep its files: {SAVE_WRITES_HINT}"))
             .with_last_resort(stop_and_replace(member, subject.members)),
         Quarantine::ClusterConflict(other) => {
             let mut text = "check whether its disk is mounted".to_owned();
@@ -49,7 +49,7 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
         Quarantine::TakenOver(other) => {
             let text = format!(
                 "send its clients to the new cluster. The files of this member end at revision {revision}, and may \
-                 have writes that the new cluster lacks: {SAVE_WRITES}"
+                 have writes that the new cluster lacks: {SAVE_WRITES_HINT}"
             );
             Hint::from(text)
                 .with_last_resort(join(subject, other).prefixed_with("to continue with the new cluster,"))
@@ -73,7 +73,7 @@ fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
         return stop_and_replace(member, subject.members);
     }
     let endpoint = quoted(other.addresses.client.as_deref().unwrap_or("HOST:PORT"));
-    let Report { draft: spec, zones, .. } = subject.report;
+    let Report { spec, zones, .. } = subject.report;
     let role = spec.as_ref().and_then(|old_spec| role_after_takeover(old_spec, other.node, id, |id| zones.get(&id)));
     let placement_flags = role.map(|role| format!(" --role {role}")).unwrap_or_default()
         + &zones.get(&id).map(|zone| format!(" --zone {zone}")).unwrap_or_default();
@@ -83,16 +83,16 @@ fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
         quoted(peer)
     );
     let restart = match start.manager() {
-        Manager::Shell => format!("{} --join {endpoint}", start.command()),
-        Manager::Systemd => start.command(),
-        Manager::StatefulSet | Manager::Container => {
+        ProcessManager::Shell => format!("{} --join {endpoint}", start.command()),
+        ProcessManager::Systemd => start.command(),
+        ProcessManager::StatefulSet | ProcessManager::Container => {
             return format!("run `{reserve}`, and start it with an empty volume").into();
         }
     };
     LastResort::at(
         member,
         "let it join",
-        [reserve, start.startup_options.stop.clone(), move_aside(&start.startup_options.data), restart],
+        [reserve, start.startup_options.stop.clone(), move_aside_command(&start.startup_options.data), restart],
     )
 }
 
@@ -126,7 +126,7 @@ fn join_with_flags(
     let add = format!("{etcdctl} member add {name} --peer-urls={urls}");
     let move_step = match member.quarantine() {
         Some(Quarantine::ClusterConflict(_)) => String::new(),
-        _ => format!(" run `{}`,", move_aside(&start.startup_options.data)),
+        _ => format!(" run `{}`,", move_aside_command(&start.startup_options.data)),
     };
     let text = format!(
         "check with `etcdctl member list` that the endpoint and the id below are still right, and announce it with the \
@@ -139,10 +139,10 @@ fn join_with_flags(
 pub(super) fn forked(subject: &Subject<'_>) -> Hint {
     if leader(subject.members).is_some() {
         let first_step =
-            format!("stop all members with this finding, because a new disk could copy their log ({SAVE_WRITES})");
+            format!("stop all members with this finding, because a new disk could copy their log ({SAVE_WRITES_HINT})");
         return Hint::from(first_step).with_last_resort(stop_and_replace(subject.member, subject.members));
     }
-    Hint::from(format!("a member has run on an old copy of its disk. Keep all directories; {SAVE_WRITES}"))
+    Hint::from(format!("a member has run on an old copy of its disk. Keep all directories; {SAVE_WRITES_HINT}"))
         .with_last_resort("choose one side of the fork, and take over on one of its members")
 }
 
@@ -175,7 +175,7 @@ pub(super) fn link_rejected(subject: &Subject<'_>) -> Hint {
                 .with_last_resort(format!(
                     "if its data is lost, stop it, move its directory `member` away, and start it with {replace}"
                 ))
-                .with_last_resort(REBUILD)
+                .with_last_resort(REBUILD_PROCEDURE)
         }
     }
 }

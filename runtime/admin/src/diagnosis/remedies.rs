@@ -2,19 +2,19 @@
 
 use super::{
     LastResort, Subject,
-    hint::{Hint, REBUILD, ios_command, is_bootstrap_incomplete, restart, stop_and_replace},
+    hint::{Hint, REBUILD_PROCEDURE, ios_command, is_bootstrap_incomplete, restart, stop_and_replace},
 };
-use crate::{access::RENEWAL_HINT, members::leader_of, package, serve_command::Manager};
+use crate::{access::RENEWAL_HINT, members::leader_of, package, serve_command::ProcessManager};
 use iosdb_config::shell_commands::quoted;
 use iosdb_core::message::{Report, ReportedRole, Storage};
 use iosdb_server::conditions::{smallest_voters, unreachable_peers};
 
-const RECOVERS: &str = "the member recovers automatically";
+const RECOVERY_NOTE: &str = "the member recovers automatically";
 
 // ---- The disk.
 
 pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Hint {
-    let put_back = format!("if {} was moved or unmounted, put it back, and {RECOVERS}", subject.data_directory());
+    let put_back = format!("if {} was moved or unmounted, put it back, and {RECOVERY_NOTE}", subject.data_directory());
     if !has_writable_leader(subject) {
         let text = format!(
             "do not stop it: its memory may hold the last copy of the data; {put_back}. Otherwise save the data for \
@@ -35,7 +35,7 @@ fn has_writable_leader(subject: &Subject<'_>) -> bool {
 }
 
 pub(super) fn disk_full(subject: &Subject<'_>) -> Hint {
-    format!("delete other files on the disk of {}: {RECOVERS}", subject.data_directory()).into()
+    format!("delete other files on the disk of {}: {RECOVERY_NOTE}", subject.data_directory()).into()
 }
 
 pub(super) fn disk_read_only(subject: &Subject<'_>) -> Hint {
@@ -44,33 +44,36 @@ pub(super) fn disk_read_only(subject: &Subject<'_>) -> Hint {
     match subject.member.manager() {
         // A service or a container has its own mounts, which stay read-only until it is restarted. A member that was
         // started from a shell needs no restart.
-        Some(Manager::Shell) | None => format!("{mount}: {RECOVERS}").into(),
+        Some(ProcessManager::Shell) | None => format!("{mount}: {RECOVERY_NOTE}").into(),
         Some(_) => restart(subject.member).preceded_by(&mount),
     }
 }
 
 pub(super) fn disk_permission_denied(subject: &Subject<'_>) -> Hint {
     let data = subject.data_directory();
-    if subject.member.manager() == Some(Manager::Systemd) && data == package::DATA {
+    if subject.member.manager() == Some(ProcessManager::Systemd) && data == package::DATA {
         let command = format!("chown -R ios:ios {data}/ && chmod -R u+rwX {data}/");
-        return Hint::at(subject.member, &format!("{RECOVERS} once you give it its files back"), [command]);
+        return Hint::at(subject.member, &format!("{RECOVERY_NOTE} once you give it its files back"), [command]);
     }
     let chown = format!("make the member's user the owner of {data} and its contents (`chown -R`)");
     let links = "If it runs as root, remove the links there";
-    format!("{chown}, and let that user write there (`chmod -R u+rwX`). {links}: {RECOVERS}").into()
+    format!("{chown}, and let that user write there (`chmod -R u+rwX`). {links}: {RECOVERY_NOTE}").into()
 }
 
 pub(super) fn disk_stalled(subject: &Subject<'_>) -> Hint {
-    format!("stop no other member now; check the disk or the file server of {}: {RECOVERS}", subject.data_directory())
-        .into()
+    format!(
+        "stop no other member now; check the disk or the file server of {}: {RECOVERY_NOTE}",
+        subject.data_directory()
+    )
+    .into()
 }
 
 pub(super) fn out_of_resources(_: &Subject<'_>) -> Hint {
-    format!("stop other processes on its machine, or raise the member's resource limits: {RECOVERS}").into()
+    format!("stop other processes on its machine, or raise the member's resource limits: {RECOVERY_NOTE}").into()
 }
 
 pub(super) fn root_on_loopback(subject: &Subject<'_>) -> Hint {
-    restart_changed(subject, "remove --root-on-loopback from the command that starts it")
+    restart_with_change(subject, "remove --root-on-loopback from the command that starts it")
 }
 
 pub(super) fn for_tests(_: &Subject<'_>) -> Hint {
@@ -78,7 +81,7 @@ pub(super) fn for_tests(_: &Subject<'_>) -> Hint {
 }
 
 /// The hint to make `change` to the way in which the member is started, and then to restart it.
-fn restart_changed(subject: &Subject<'_>, change: &str) -> Hint {
+fn restart_with_change(subject: &Subject<'_>, change: &str) -> Hint {
     let mut hint = restart(subject.member).preceded_by(change);
     // Without a reload, systemd would start the unit as it was before the change.
     hint.commands.splice(0..0, subject.service().map(|(systemctl, _)| format!("{systemctl} daemon-reload")));
@@ -115,7 +118,7 @@ pub(super) fn disk_nearly_full(subject: &Subject<'_>) -> Hint {
 
 pub(super) fn bootstrapping(subject: &Subject<'_>) -> Hint {
     let hint = Hint::from("start the missing members; if they run, check their `peer` addresses and the network");
-    if is_bootstrap_incomplete(subject.members) { hint.with_last_resort(REBUILD) } else { hint }
+    if is_bootstrap_incomplete(subject.members) { hint.with_last_resort(REBUILD_PROCEDURE) } else { hint }
 }
 
 pub(super) fn learner(subject: &Subject<'_>) -> Hint {
@@ -151,7 +154,7 @@ pub(super) fn learner(subject: &Subject<'_>) -> Hint {
 
 pub(super) fn no_leader(subject: &Subject<'_>) -> Hint {
     let has_failing_disk = |report: &Report| report.host.storage != Storage::Writable;
-    let reports = || subject.others().chain([subject.report]);
+    let reports = || subject.other_reports().chain([subject.report]);
     // Voters report no link to a member that runs with a new disk, although it is neither stopped nor partitioned.
     let has_new_disk =
         |node| reports().any(|report| report.status.node == node && report.status.role == ReportedRole::Learner);
@@ -268,11 +271,11 @@ pub(super) fn memory_nearly_full(_: &Subject<'_>) -> Hint {
 }
 
 pub(super) fn file_limit_low(subject: &Subject<'_>) -> Hint {
-    let needed = subject.report.host.files.used;
+    let needed = subject.report.host.file_descriptors.used;
     let file = subject.config_file();
     let limit_setting =
         subject.service().map_or("`ulimit -Hn`".to_owned(), |(_, unit)| format!("LimitNOFILE of {unit}"));
-    restart_changed(
+    restart_with_change(
         subject,
         &format!("raise the hard limit to {needed} ({limit_setting}), or lower `clients_max` in {file}"),
     )

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     package,
-    sample::{member, silent},
+    sample::{member, unresponsive_member},
 };
 use iosdb_core::{
     ClusterId, DataDirectoryId, Epoch, Index, NodeId, UnixTime, View,
@@ -38,6 +38,16 @@ fn all_steps(diagnostic: &Diagnostic) -> String {
     step(&diagnostic.next_step, &diagnostic.commands) + &last_resorts.collect::<String>()
 }
 
+#[track_caller]
+fn check_error(expected: &str, change: impl FnOnce(&mut Report)) {
+    check(true, expected, change);
+}
+
+#[track_caller]
+fn check_warning(expected: &str, change: impl FnOnce(&mut Report)) {
+    check(false, expected, change);
+}
+
 /// Checks that `change` causes exactly one diagnostic, whose text contains `expected`. `is_current` is true for a
 /// current problem, and false for a warning.
 #[track_caller]
@@ -60,10 +70,10 @@ fn a_member_that_catches_up_does_not_report_an_overdue_backup() {
         move |report: &mut Report| {
             report.usage.backup = Some(LastBackup { time: UnixTime(1), overdue_at: Some(UnixTime(2)) });
             report.lag = Some(lag);
-            report.status.time_of_day = UnixTime(3);
+            report.status.wall_clock_time = UnixTime(3);
         }
     };
-    check(false, "a backup is overdue", with_lag(0));
+    check_warning("a backup is overdue", with_lag(0));
     assert_eq!(diagnostics_after_change(with_lag(50_000)), []);
 }
 
@@ -100,7 +110,7 @@ fn every_diagnostic_with_a_command_has_a_case_on_packaged_hosts() {
 }
 
 /// The ways in which a member can have been started, including an unknown one.
-fn all_starts() -> Vec<Option<StartInfo>> {
+fn all_start_infos() -> Vec<Option<StartInfo>> {
     let shell = member(1, |_| ()).start.unwrap().startup_options;
     let startup_options = |start: &str, stop: &str, config: &str| StartupOptions {
         start: start.into(),
@@ -128,7 +138,7 @@ fn all_starts() -> Vec<Option<StartInfo>> {
 }
 
 /// Reports that reach each branch of the remedies. They all have the fields that some remedies expect.
-fn troubled_reports() -> Vec<Report> {
+fn unhealthy_reports() -> Vec<Report> {
     let older = |expected| Box::new(Handshake { expected, ..Handshake::default() });
     let with_old_id = Some((NodeId(1), DataDirectoryId(1), Default::default()));
     let mut base = member(1, |_| ()).response.unwrap();
@@ -178,12 +188,12 @@ fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
         assert!(!hint.text.is_empty(), "{name} has no safe step");
         last_resort_count += hint.last_resorts.len();
     };
-    for start in all_starts() {
+    for start in all_start_infos() {
         for set_state in CLUSTER_STATES {
             let mut other = member(0, |report| set_state(&mut report.status));
             let member_startup_options = &mut other.response.as_mut().unwrap().member_startup_options;
             member_startup_options.extend(start.iter().map(|start| (NodeId(1), start.startup_options.clone())));
-            for mut report in troubled_reports() {
+            for mut report in unhealthy_reports() {
                 set_state(&mut report.status);
                 let troubled =
                     PolledMember { start: start.clone(), ..member(1, |own_report| *own_report = report.clone()) };
@@ -209,7 +219,7 @@ fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
                     .for_each(|last_resort| check_hint("takeover", Hint::from("wait").with_last_resort(last_resort)));
             }
             other.response.as_mut().unwrap().status.reachable = vec![NodeId(0)];
-            let members = [other, PolledMember { start: start.clone(), ..silent(1) }];
+            let members = [other, PolledMember { start: start.clone(), ..unresponsive_member(1) }];
             let Err(error) = &members[1].response else { unreachable!("it is silent") };
             check_hint(MEMBER_DOWN, unresponsive(&members[1], error, &members).1);
         }
@@ -225,7 +235,7 @@ fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_hint_for_ios_serve() {
         ("", package::CONFIG, "start its container"),
         ("", StartupOptions::ETCD_FLAGS, "`etcdctl member add`"),
     ] {
-        let mut members = [member(0, |report| report.status.reachable = vec![NodeId(0)]), silent(1)];
+        let mut members = [member(0, |report| report.status.reachable = vec![NodeId(0)]), unresponsive_member(1)];
         let start = start.into();
         let config = config.into();
         let client = "ios-1.ios-members.db.svc:8080".into();
@@ -239,32 +249,34 @@ fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_hint_for_ios_serve() {
 #[test]
 fn a_full_quota_is_one_diagnostic() {
     let full = |report: &mut Report| report.usage.state = Utilization { used: 11, limit: 10 };
-    let diagnostics = merge_shared(diagnose(&[member(0, full), member(1, full)]));
+    let diagnostics = merge_cluster_wide(diagnose(&[member(0, full), member(1, full)]));
     assert!(matches!(diagnostics[..], [Diagnostic { name: "quota-exceeded", member: None, .. }]), "{diagnostics:?}");
 }
 
 #[test]
 fn every_current_problem_comes_with_hint() {
-    check(true, "another cluster than n0", |report| report.status.cluster = Some(ClusterId(8)));
-    check(true, "waiting until all 2 members have been up once; missing: n0", |report| {
+    check_error("another cluster than n0", |report| report.status.cluster = Some(ClusterId(8)));
+    check_error("waiting until all 2 members have been up once; missing: n0", |report| {
         report.status.cluster = None;
         report.status.reachable = vec![NodeId(1)];
     });
-    check(true, "it knows no leader, although", |report| report.status.leader = None);
-    check(true, "no link to n0: start the stopped members", |report| {
+    check_error("it knows no leader, although", |report| report.status.leader = None);
+    check_error("no link to n0: start the stopped members", |report| {
         report.status.leader = None;
         report.status.reachable = vec![NodeId(1)];
     });
-    check(true, "ios member replace 1 --timeout 10m --endpoints", |report| report.status.role = ReportedRole::Learner);
-    check(true, "lost records", |report| {
+    check_error("ios member replace 1 --timeout 10m --endpoints", |report| report.status.role = ReportedRole::Learner);
+    check_error("lost records", |report| {
         report.status.log_incomplete = true;
         report.scrub.unrepaired = Some("log".into());
     });
-    check(true, "lost records", |report| report.status.log_incomplete = true);
-    check(true, "until the repair is complete", |report| report.status.unknown = 1);
-    check(true, "it has no link to n0", |report| report.status.reachable = vec![NodeId(1)]);
-    check(false, "900 of at most 1000 requests", |report| report.queued = Utilization { used: 900, limit: 1000 });
-    check(true, "it is in view 0.n1, while n0 leads view 1.n0", |report| {
+    check_error("lost records", |report| report.status.log_incomplete = true);
+    check_error("until the repair is complete", |report| report.status.unreadable_entries = 1);
+    check_error("it has no link to n0", |report| report.status.reachable = vec![NodeId(1)]);
+    check_warning("900 of at most 1000 requests", |report| {
+        report.queued_commands = Utilization { used: 900, limit: 1000 }
+    });
+    check_error("it is in view 0.n1, while n0 leads view 1.n0", |report| {
         report.status.view = View { round: 0, node: NodeId(1) };
         report.status.leader = Some(NodeId(1));
     });
@@ -304,7 +316,7 @@ fn no_recovery_is_advised_for_a_new_disk_while_a_voter_hangs_or_is_partitioned()
         report.status.leader = None;
         report.status.reachable = vec![];
     });
-    for voter in [silent(0), partitioned] {
+    for voter in [unresponsive_member(0), partitioned] {
         let new_disk = member(1, |report| {
             report.status.leader = None;
             report.status.role = ReportedRole::Learner;
@@ -321,7 +333,7 @@ fn a_bootstrap_that_lacks_a_disk_points_to_recovery_unless_another_member_has_co
         status.view = View::ZERO;
         status.leader = None;
     };
-    for (other, is_stuck) in [(silent(0), true), (member(0, |_| ()), false)] {
+    for (other, is_stuck) in [(unresponsive_member(0), true), (member(0, |_| ()), false)] {
         let diagnostics = diagnose(&[other, member(1, waiting)]);
         let diagnostic = diagnostics.iter().find(|diagnostic| diagnostic.name == "bootstrapping").unwrap();
         assert_eq!(all_steps(diagnostic).contains("ios recover"), is_stuck, "{diagnostics:?}");
@@ -355,37 +367,37 @@ fn learner_is_not_reported_as_a_partition() {
 #[test]
 fn hint_for_storage_faults_says_whether_recovery_is_automatic() {
     for storage in [Storage::Full, Storage::ReadOnly, Storage::Silent, Storage::Shortage("no memory".to_owned())] {
-        check(true, "the member recovers automatically", |report| report.host.storage = storage);
+        check_error("the member recovers automatically", |report| report.host.storage = storage);
     }
-    check(true, "no permission to write identity", |report| report.host.storage = Storage::Denied("identity".into()));
+    check_error("no permission to write identity", |report| report.host.storage = Storage::Denied("identity".into()));
     let gone = |report: &mut Report| report.host.storage = Storage::Gone("identity was deleted".to_owned());
-    check(true, "let an empty directory take its place", gone);
+    check_error("let an empty directory take its place", gone);
     let diagnostics = diagnose(&[member(0, gone), member(1, gone)]);
     assert!(diagnostics.iter().all(|diagnostic| diagnostic.next_step.starts_with("do not stop it")), "{diagnostics:?}");
 }
 
 #[test]
 fn every_warning_comes_with_hint() {
-    check(false, "[unsafe]", |report| report.host.durable = false);
-    check(false, "takes 30ms or longer", |report| report.host.sync_p99 = Nanos::millis(30));
-    check(false, "512 MiB are free", |report| {
+    check_warning("[unsafe]", |report| report.host.is_durable = false);
+    check_warning("takes 30ms or longer", |report| report.host.sync_p99 = Nanos::millis(30));
+    check_warning("512 MiB are free", |report| {
         report.host.disk = Utilization { used: (100 << 30) - (512 << 20), limit: 100 << 30 };
     });
-    check(false, "950 of 1000 MiB of memory", |report| {
+    check_warning("950 of 1000 MiB of memory", |report| {
         report.host.memory = Utilization { used: 950 << 20, limit: 1000 << 20 };
     });
-    check(false, "raise the hard limit to 4352", |report| {
-        report.host.files = Utilization { used: 4352, limit: 1024 };
+    check_warning("raise the hard limit to 4352", |report| {
+        report.host.file_descriptors = Utilization { used: 4352, limit: 1024 };
     });
-    check(false, "90 of at most 100 clients", |report| report.host.clients = Utilization { used: 90, limit: 100 });
-    check(false, "its log holds 90 of at most 100 batches", |report| {
-        report.kept = Utilization { used: 90, limit: 100 }
+    check_warning("90 of at most 100 clients", |report| report.host.clients = Utilization { used: 90, limit: 100 });
+    check_warning("its log holds 90 of at most 100 batches", |report| {
+        report.log_entries = Utilization { used: 90, limit: 100 }
     });
-    check(false, "9 unplanned elections in the last 10 minutes", |report| report.host.recent_elections = 9);
-    check(false, "it runs 0.0.9, n0 runs 0.1.0", |report| report.host.version = "0.0.9".to_owned());
+    check_warning("9 unplanned elections in the last 10 minutes", |report| report.host.recent_elections = 9);
+    check_warning("it runs 0.0.9, n0 runs 0.1.0", |report| report.host.version = "0.0.9".to_owned());
     let hint =
         "write client = \"127.0.0.1:8080\" for member 0 into /c/ios.toml, then restart it: kill 101 && ios serve";
-    check(false, hint, |report| {
+    check_warning(hint, |report| {
         report.client_addresses.insert(NodeId(0), "elsewhere:1".to_owned());
     });
 }
@@ -393,7 +405,7 @@ fn every_warning_comes_with_hint() {
 #[test]
 fn an_address_that_prevents_connections_is_a_current_problem() {
     let hint = "write client = \"127.0.0.1:8081\" for member 1 into /c/ios.toml";
-    check(true, hint, |report| {
+    check_error(hint, |report| {
         report.client_addresses.insert(NodeId(1), "127.0.0.1:9999".to_owned());
     });
     let set_peer_port_of_n1 = |reporter: u8, port: u16, report: &mut Report| {
@@ -415,7 +427,7 @@ fn an_address_that_prevents_connections_is_a_current_problem() {
 fn hint_for_a_stopped_member_has_its_original_start_command() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
     let hint_after = |change: fn(&mut PolledMember)| {
-        let mut members = [member(0, alone), silent(1)];
+        let mut members = [member(0, alone), unresponsive_member(1)];
         change(&mut members[1]);
         diagnostics_for(&members).remove(0).1
     };
@@ -453,7 +465,7 @@ fn hint_for_a_member_missing_during_bootstrap_is_to_run_init() {
         report.status.reachable = vec![NodeId(0)];
         report.status.cluster = None;
     };
-    let mut members = [member(0, bootstrap), silent(1)];
+    let mut members = [member(0, bootstrap), unresponsive_member(1)];
     members[1].start = None;
     let hint = all_steps(diagnose(&members).iter().find(|diagnostic| diagnostic.member == Some(1)).unwrap());
     assert!(hint.contains("`ios init --id 1 ") && !hint.contains("--join"), "{hint}");
@@ -496,7 +508,8 @@ fn a_member_is_behind_when_others_are_far_ahead() {
 #[test]
 fn stopped_member_is_distinguished_from_unreachable_member() {
     let description = |reachable: Vec<NodeId>| {
-        let mut diagnostics = diagnose(&[member(0, |report| report.status.reachable = reachable), silent(1)]);
+        let mut diagnostics =
+            diagnose(&[member(0, |report| report.status.reachable = reachable), unresponsive_member(1)]);
         assert_eq!((diagnostics.len(), diagnostics[0].member), (1, Some(1)), "only the silent member has a finding");
         diagnostics.remove(0).description
     };
@@ -523,9 +536,9 @@ fn clock_skew_is_measured_against_the_median() {
 
 #[test]
 fn a_loopback_address_is_reported_as_the_cause_of_missing_links() {
-    let loopback = |report: &mut Report| report.host.loopback = Some("127.0.1.1:8090".to_owned());
-    check(false, "listen_peer = \"0.0.0.0:8090\"", loopback);
-    check(true, "on 127.0.1.1:8090, a loopback address", |report| {
+    let loopback = |report: &mut Report| report.host.loopback_peer_address = Some("127.0.1.1:8090".to_owned());
+    check_warning("listen_peer = \"0.0.0.0:8090\"", loopback);
+    check_error("on 127.0.1.1:8090, a loopback address", |report| {
         loopback(report);
         report.status.cluster = None;
         report.status.reachable = vec![NodeId(1)];
@@ -534,7 +547,7 @@ fn a_loopback_address_is_reported_as_the_cause_of_missing_links() {
 
 #[test]
 fn refused_connection_is_not_reported_as_a_hang() {
-    let mut members = [member(0, |_| ()), silent(1)];
+    let mut members = [member(0, |_| ()), unresponsive_member(1)];
     members[1].endpoint = "db1:8081".to_owned();
     let hint = diagnostics_for(&members).remove(0).1;
     assert!(hint.contains("`getent hosts db1`") && !hint.contains("restart"), "{hint}");

@@ -33,14 +33,14 @@ fn format_step(sentence: &str, commands: &[String]) -> String {
 impl Diagnostic {
     /// Several lines for people: the member, the problem, the next step and its commands. The last resorts are in
     /// [`last_resorts_section`].
-    pub fn paragraph(&self, members: &[PolledMember]) -> String {
-        let heading = format!("{:<7}  {}: {}", self.urgency(), self.subject(members), self.description);
+    pub fn to_paragraph(&self, members: &[PolledMember]) -> String {
+        let heading = format!("{:<7}  {}: {}", self.severity_label(), self.subject(members), self.description);
         heading + &format_step(&self.next_step, &self.commands)
     }
 
     /// One line for scripts.
     pub fn to_line(&self, members: &[PolledMember]) -> String {
-        format!("{} {}: {}; {}", self.urgency(), self.subject(members), self.description, self.hint())
+        format!("{} {}: {}; {}", self.severity_label(), self.subject(members), self.description, self.hint())
     }
 
     /// The next step with its commands, in one line. A single line cannot keep a last resort apart from the safe steps,
@@ -57,7 +57,7 @@ impl Diagnostic {
     }
 
     /// The label of the diagnostic: `error` for a current problem, and `warning` for a future one.
-    fn urgency(&self) -> &'static str {
+    fn severity_label(&self) -> &'static str {
         if self.is_current { "error" } else { "warning" }
     }
 

@@ -4,7 +4,7 @@
 use crate::serve_command::{ServeCommand, systemctl};
 use iosdb_config::{
     ClusterFile, Replace,
-    shell_commands::{absolute_text, move_aside, program, quoted},
+    shell_commands::{absolute_text, move_aside_command, program, quoted},
 };
 use iosdb_core::{Fault, Nanos, OpenError, journal::JournalError};
 use iosdb_engine_client::{
@@ -18,7 +18,7 @@ const STATUS_TIMEOUT: Nanos = Nanos::millis(250);
 
 /// What is still in the data directory of the member whose disk is to be replaced.
 #[derive(Clone, Copy)]
-enum Leftovers {
+enum LeftoverData {
     Nothing,
     /// The directory has files, but the member cannot vote with them. The suggested command moves them aside instead of
     /// deleting them, because they could help to find the cause.
@@ -33,8 +33,8 @@ pub fn for_start_error(
     tls: Option<Tls>,
 ) -> Option<String> {
     let leftovers = match error {
-        ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => Leftovers::Nothing,
-        ServerError::Open { error, .. } if is_beyond_repair(error) => Leftovers::Files,
+        ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => LeftoverData::Nothing,
+        ServerError::Open { error, .. } if is_beyond_repair(error) => LeftoverData::Files,
         _ => return None,
     };
     if let ServerError::Open { error: OpenError::Journal(JournalError::Sealed), .. } = error {
@@ -45,7 +45,7 @@ pub fn for_start_error(
         );
         return Some(takeover + &replacement_hint(leftovers, file, command, tls).unwrap_or_default());
     }
-    if matches!(leftovers, Leftovers::Files) && file.members.len() == 1 {
+    if matches!(leftovers, LeftoverData::Files) && file.members.len() == 1 {
         let hint = "\nIf this is the only member, make a new cluster: from its disk if `ios recover show` can read \
                       it, otherwise from a backup. See `ios recover --help` and `ios restore --help`";
         return Some(hint.to_owned());
@@ -78,7 +78,7 @@ pub fn is_beyond_repair(error: &OpenError) -> bool {
 
 /// Like [`for_start_error`], for a member that stopped itself because of a fault.
 pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>, tls: Option<Tls>) -> Option<String> {
-    needs_new_disk(fault).then(|| replacement_hint(Leftovers::Files, file, command, tls))?
+    needs_new_disk(fault).then(|| replacement_hint(LeftoverData::Files, file, command, tls))?
 }
 
 pub fn needs_new_disk(fault: &Fault) -> bool {
@@ -87,7 +87,7 @@ pub fn needs_new_disk(fault: &Fault) -> bool {
 
 /// The hint on replacing the member's disk. `None` if there is no other member to join, or if a path cannot be printed.
 fn replacement_hint(
-    leftovers: Leftovers,
+    leftovers: LeftoverData,
     file: &ClusterFile,
     command: &ServeCommand<'_>,
     tls: Option<Tls>,
@@ -105,9 +105,9 @@ fn replacement_hint(
     };
     let data = absolute_text(command.data)?;
     let mut commands = Vec::new();
-    if matches!(leftovers, Leftovers::Files) {
+    if matches!(leftovers, LeftoverData::Files) {
         commands.extend(systemctl("stop"));
-        commands.push(move_aside(&data));
+        commands.push(move_aside_command(&data));
     }
     commands.push(join_command);
     Some(format!(

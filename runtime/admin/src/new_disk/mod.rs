@@ -13,7 +13,7 @@ use iosdb_engine_client::{Operator, driver::query_status};
 use iosdb_server::lifecycle::JoinTarget;
 
 /// A timeout that is long enough for a TLS handshake and a login at members with a network delay of 2 s.
-const DISTANT_TIMEOUT: Nanos = Nanos::secs(30);
+const REMOTE_MEMBER_TIMEOUT: Nanos = Nanos::secs(30);
 
 /// Makes one attempt to find the cluster that member `id` can join. If it finds no leader, it doubles the timeout of
 /// `cluster` for the next attempt, because the members may merely be far away. In that case, `hint` is appended to the
@@ -23,15 +23,16 @@ pub fn find_join_target(cluster: &mut Cluster, id: NodeId, hint: &str) -> Result
     // Any user may join, but a report needs the role `ios:monitor`. So a member that denies the report is queried for
     // its status instead.
     let status_of = |member: &PolledMember| match member.access_error() {
-        Some(_) => query_status(cluster.at(member.route()), cluster.timeout).ok(),
+        Some(_) => query_status(cluster.at(member.queried_address()), cluster.timeout).ok(),
         None => member.status().cloned(),
     };
     let responses: Vec<_> = members.iter().filter_map(|member| Some((member, status_of(member)?))).collect();
     let without_report = responses.iter().find(|(member, status)| member.response.is_err() && status.leader.is_some());
-    let leading = leader(&members).and_then(|leader| Some((leader, leader.status()?.cluster)));
-    let Some((contact, cluster_id)) = leading.or(without_report.map(|(member, status)| (*member, status.cluster)))
+    let leader_and_cluster = leader(&members).and_then(|leader| Some((leader, leader.status()?.cluster)));
+    let Some((contact, cluster_id)) =
+        leader_and_cluster.or(without_report.map(|(member, status)| (*member, status.cluster)))
     else {
-        cluster.timeout = cluster.timeout.times(2).min(DISTANT_TIMEOUT).max(cluster.timeout);
+        cluster.timeout = cluster.timeout.times(2).min(REMOTE_MEMBER_TIMEOUT).max(cluster.timeout);
         let others = members.iter().filter(|member| !member.waits_without_data());
         let errors =
             others.filter_map(|member| Some(format!("; {}: {}", member.endpoint, member.response.as_ref().err()?)));
@@ -42,7 +43,7 @@ pub fn find_join_target(cluster: &mut Cluster, id: NodeId, hint: &str) -> Result
     };
     let mut peers = responses.iter().map(|(_, status)| status).filter(|status| status.cluster == cluster_id);
     let joiner = Joiner::Id { id, is_linked: peers.any(|status| status.reachable.contains(&id)) };
-    let operator = Operator::with_tls([contact.route()], DISTANT_TIMEOUT.into(), cluster.tls.clone());
+    let operator = Operator::with_tls([contact.queried_address()], REMOTE_MEMBER_TIMEOUT.into(), cluster.tls.clone());
     let memberships = match operator.and_then(|mut operator| operator.membership()) {
         Ok(membership) => [membership],
         Err(error) => return Ok(Err(error.to_string())),

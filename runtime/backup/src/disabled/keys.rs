@@ -2,7 +2,7 @@
 //! backup that should be encrypted is never written in plaintext by mistake.
 
 use crate::{
-    error::{BackupError, Mistake},
+    error::{BackupError, UsageError},
     location::Location,
 };
 use std::{
@@ -14,12 +14,12 @@ use std::{
 pub enum Recipient {}
 
 impl Recipient {
-    pub fn parse(_: &str) -> Result<Self, Mistake> {
-        Err(Mistake::NoExtras)
+    pub fn parse(_: &str) -> Result<Self, UsageError> {
+        Err(UsageError::NoExtras)
     }
 }
 
-pub fn check(_: &[Recipient]) -> Result<(), Mistake> {
+pub fn check(_: &[Recipient]) -> Result<(), UsageError> {
     Ok(())
 }
 
@@ -42,11 +42,11 @@ impl<W: Write> Output<W> {
 pub enum Identities {}
 
 impl Identities {
-    pub fn read(_: &Path) -> Result<Self, Mistake> {
-        Err(Mistake::NoExtras)
+    pub fn read(_: &Path) -> Result<Self, UsageError> {
+        Err(UsageError::NoExtras)
     }
 }
 
 pub fn decrypt(file: &Location, _: Box<dyn Read>, _: Option<&Identities>) -> Result<Box<dyn Read>, BackupError> {
-    Err(Mistake::EncryptedWithoutExtras(file.input_name()).into())
+    Err(UsageError::EncryptedWithoutExtras(file.input_name()).into())
 }

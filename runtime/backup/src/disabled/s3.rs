@@ -1,6 +1,6 @@
 //! Replaces the module `s3` in a build without S3. Every S3 path is rejected, so these types have no values.
 
-use crate::error::Mistake;
+use crate::error::UsageError;
 use std::{convert::Infallible, fmt, io};
 
 #[derive(Clone)]
@@ -13,8 +13,8 @@ impl fmt::Display for S3Path {
 }
 
 impl S3Path {
-    pub fn parse(_: &str) -> Result<Self, Mistake> {
-        Err(Mistake::NoExtras)
+    pub fn parse(_: &str) -> Result<Self, UsageError> {
+        Err(UsageError::NoExtras)
     }
 
     pub fn join(&self, _: &str) -> Self {

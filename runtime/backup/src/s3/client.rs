@@ -1,11 +1,11 @@
 //! Signs and sends the requests for one bucket, and explains their failures.
 
 use super::{
-    credentials::{self, Key, NoKey},
+    credentials::{self, CredentialsError, Key},
     network::Route,
     settings::Settings,
 };
-use crate::error::S3Mistake;
+use crate::error::S3ConfigError;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use md5::{Digest, Md5};
 use rusty_s3::{Bucket, Credentials, Method, S3Action};
@@ -35,14 +35,14 @@ pub struct Client {
 }
 
 /// A request that is ready to be sent.
-pub struct Signed<'b> {
+pub struct SignedRequest<'b> {
     method: Method,
     url: String,
     body: Cow<'b, [u8]>,
     checksum: Option<String>,
 }
 
-impl<'b> Signed<'b> {
+impl<'b> SignedRequest<'b> {
     pub fn new<'a, A: S3Action<'a>>(action: A) -> Self {
         Self { method: A::METHOD, url: action.sign(SIGNATURE_TTL).into(), body: Cow::Borrowed(b""), checksum: None }
     }
@@ -66,31 +66,34 @@ impl<'b> Signed<'b> {
     }
 }
 
-fn server(settings: &Settings, name: &str, region: &str) -> Result<(Bucket, Agent), S3Mistake> {
+fn server(settings: &Settings, name: &str, region: &str) -> Result<(Bucket, Agent), S3ConfigError> {
     let bucket = settings.bucket(name, region)?;
     let url = bucket.base_url().to_string();
-    let uri = url.parse().map_err(|error| S3Mistake::Url { url, error: io::Error::other(error) })?;
+    let uri = url.parse().map_err(|error| S3ConfigError::Url { url, error: io::Error::other(error) })?;
     Ok((bucket, settings.network.agent(&uri, Route::Remote)?))
 }
 
 impl Client {
-    pub fn new(name: &str) -> Result<Self, S3Mistake> {
+    pub fn new(name: &str) -> Result<Self, S3ConfigError> {
         if name.is_empty() {
-            return Err(S3Mistake::NoBucket);
+            return Err(S3ConfigError::NoBucket);
         }
         let settings = Settings::of_process()?;
         let server = Mutex::new(server(settings, name, &settings.region)?);
         match credentials::current(&settings.network) {
-            Err(error @ NoKey::NoSource(_)) => Err(S3Mistake::NoCredentials(error.to_string())),
+            Err(error @ CredentialsError::NoSource(_)) => Err(S3ConfigError::NoCredentials(error.to_string())),
             // A source of credentials that fails now may recover. If it does not, each request reports the error.
-            Ok(_) | Err(NoKey::Failed(..)) => Ok(Self { name: name.to_owned(), settings, server }),
+            Ok(_) | Err(CredentialsError::Failed(..)) => Ok(Self { name: name.to_owned(), settings, server }),
         }
     }
 
     /// Sends the request that `sign` builds. Retries after a temporary failure, once with a new key, and once in
     /// another region. Fails unless the HTTP status means success.
     #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
-    pub fn send<'b>(&self, sign: impl Fn(&Bucket, Option<&Credentials>) -> Signed<'b>) -> io::Result<Response<Body>> {
+    pub fn send<'b>(
+        &self,
+        sign: impl Fn(&Bucket, Option<&Credentials>) -> SignedRequest<'b>,
+    ) -> io::Result<Response<Body>> {
         let network = &self.settings.network;
         let lock = || self.server.lock().unwrap_or_else(PoisonError::into_inner);
         let mut delays = RETRY_DELAYS.into_iter();

@@ -5,7 +5,7 @@
 //! backups are stored.
 
 use super::{
-    host::{self, Http, ReadFiles, variable},
+    host::{self, Http, ReadFiles, env_var},
     network::{Network, Route},
     settings::read_profile,
 };
@@ -25,9 +25,9 @@ use std::{
 const RETRY_SECONDS: i64 = 10;
 
 /// The key in use. There is one for the whole process, because it is derived from the process's environment.
-static CURRENT: Mutex<Option<Current>> = Mutex::new(None);
+static CACHED_KEY: Mutex<Option<CachedKey>> = Mutex::new(None);
 
-struct Current {
+struct CachedKey {
     key: Key,
     files: ReadFiles,
     /// When to renew the key, as a Unix time in seconds.
@@ -37,7 +37,7 @@ struct Current {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
     pub credentials: Credentials,
-    source: Source,
+    source: CredentialSource,
 }
 
 /// Shows the key's id and source, but not its secret.
@@ -48,20 +48,20 @@ impl fmt::Display for Key {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum NoKey {
+pub enum CredentialsError {
     #[error(
         "no credentials. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or give this machine or pod \
          a role. The metadata service of an instance has none: {0}"
     )]
     NoSource(String),
     #[error("no credentials from {0}: {1}")]
-    Failed(Source, String),
+    Failed(CredentialSource, String),
 }
 
 /// The key for the next request, renewed if that is due. If the renewal fails, the old key is returned, and the server
 /// decides whether it is still valid.
-pub fn current(network: &Network) -> Result<Key, NoKey> {
-    let mut current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
+pub fn current(network: &Network) -> Result<Key, CredentialsError> {
+    let mut current = CACHED_KEY.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(current) = current.as_mut() else { return Ok(current.insert(find(network)?).key.clone()) };
     if (current.renew_at <= Timestamp::now().as_second() || current.files.have_changed())
         && let Err(error) = current.renew(network)
@@ -72,8 +72,8 @@ pub fn current(network: &Network) -> Result<Key, NoKey> {
 }
 
 /// Queries the source again after the server has rejected a key. Returns whether there is a different key now.
-pub fn replace(rejected: &Key, network: &Network) -> Result<bool, NoKey> {
-    let mut current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
+pub fn replace(rejected: &Key, network: &Network) -> Result<bool, CredentialsError> {
+    let mut current = CACHED_KEY.lock().unwrap_or_else(PoisonError::into_inner);
     let current = current.as_mut().expect("the refused key was the current one");
     if current.key == *rejected {
         current.renew(network)?;
@@ -81,24 +81,32 @@ pub fn replace(rejected: &Key, network: &Network) -> Result<bool, NoKey> {
     Ok(current.key != *rejected)
 }
 
-fn find(network: &Network) -> Result<Current, NoKey> {
-    for source in [Source::Variables, Source::WebIdentity, Source::Profile, Source::Container] {
+fn find(network: &Network) -> Result<CachedKey, CredentialsError> {
+    for source in [
+        CredentialSource::Variables,
+        CredentialSource::WebIdentity,
+        CredentialSource::Profile,
+        CredentialSource::Container,
+    ] {
         let files = ReadFiles::default();
         if let Some(credential) =
-            source.fetch_credential(network, &files).map_err(|reason| NoKey::Failed(source, reason))?
+            source.fetch_credential(network, &files).map_err(|reason| CredentialsError::Failed(source, reason))?
         {
-            return Ok(Current::new(credential, source, files));
+            return Ok(CachedKey::new(credential, source, files));
         }
     }
     // There is no local way to tell whether this machine is an EC2 instance, so a failure of the metadata service is
     // taken to mean that it is not.
-    let credential = Source::Instance.fetch_credential(network, &ReadFiles::default()).map_err(NoKey::NoSource)?;
-    let credential = credential.ok_or_else(|| NoKey::NoSource("AWS_EC2_METADATA_DISABLED is set".to_owned()))?;
-    Ok(Current::new(credential, Source::Instance, ReadFiles::default()))
+    let credential = CredentialSource::Instance
+        .fetch_credential(network, &ReadFiles::default())
+        .map_err(CredentialsError::NoSource)?;
+    let credential =
+        credential.ok_or_else(|| CredentialsError::NoSource("AWS_EC2_METADATA_DISABLED is set".to_owned()))?;
+    Ok(CachedKey::new(credential, CredentialSource::Instance, ReadFiles::default()))
 }
 
-impl Current {
-    fn new(credential: Credential, source: Source, files: ReadFiles) -> Self {
+impl CachedKey {
+    fn new(credential: Credential, source: CredentialSource, files: ReadFiles) -> Self {
         let Credential { access_key_id: id, secret_access_key: secret, session_token, expires_in } = credential;
         let credentials = match session_token.filter(|token| !token.is_empty()) {
             Some(token) => Credentials::new_with_token(id, secret, token),
@@ -109,20 +117,21 @@ impl Current {
         Self { key: Key { credentials, source }, files, renew_at }
     }
 
-    fn renew(&mut self, network: &Network) -> Result<(), NoKey> {
+    fn renew(&mut self, network: &Network) -> Result<(), CredentialsError> {
         let source = self.key.source;
         self.files = ReadFiles::default();
         let result = source
             .fetch_credential(network, &self.files)
             .and_then(|credential| credential.ok_or("it has no key now".to_owned()));
         self.renew_at = Timestamp::now().as_second() + RETRY_SECONDS;
-        *self = Self::new(result.map_err(|reason| NoKey::Failed(source, reason))?, source, self.files.clone());
+        *self =
+            Self::new(result.map_err(|reason| CredentialsError::Failed(source, reason))?, source, self.files.clone());
         Ok(())
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Source {
+pub enum CredentialSource {
     Variables,
     WebIdentity,
     Profile,
@@ -130,12 +139,12 @@ pub enum Source {
     Instance,
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for CredentialSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Variables => f.write_str("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
             Self::WebIdentity => f.write_str("AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN"),
-            Self::Profile => write!(f, "the profile {}", variable("AWS_PROFILE").as_deref().unwrap_or("default")),
+            Self::Profile => write!(f, "the profile {}", env_var("AWS_PROFILE").as_deref().unwrap_or("default")),
             Self::Container => f.write_str("the role of this container"),
             Self::Instance => f.write_str("the role of this instance"),
         }
@@ -144,38 +153,39 @@ impl fmt::Display for Source {
 
 type CredentialResult = Result<Option<Credential>, String>;
 
-impl Source {
+impl CredentialSource {
     /// Fetches a key. Returns `None` if this source is not configured. The default provider chain of `reqsign` is not
     /// used, because it hides errors.
     fn fetch_credential(self, network: &Network, files: &ReadFiles) -> CredentialResult {
         let context = |route| host::context(files).with_http_send(Http(network.clone(), route));
-        let is_set = |name| variable(name).is_some();
+        let is_set = |name| env_var(name).is_some();
         let complete =
             |credential: Option<Credential>| credential.map(Some).ok_or("only one of them is set".to_owned());
         match self {
             Self::Variables if is_set("AWS_ACCESS_KEY_ID") || is_set("AWS_SECRET_ACCESS_KEY") => {
-                provide(&EnvCredentialProvider::new(), &context(Route::Remote)).and_then(complete)
+                provide_blocking(&EnvCredentialProvider::new(), &context(Route::Remote)).and_then(complete)
             }
             // The role of a profile takes precedence, as in the AWS CLI.
             Self::WebIdentity
                 if is_set("AWS_WEB_IDENTITY_TOKEN_FILE") && read_profile(files)?.get("role_arn").is_none() =>
             {
-                provide(&AssumeRoleWithWebIdentityCredentialProvider::new(), &context(Route::Remote)).and_then(complete)
+                provide_blocking(&AssumeRoleWithWebIdentityCredentialProvider::new(), &context(Route::Remote))
+                    .and_then(complete)
             }
             Self::Variables | Self::WebIdentity => Ok(None),
             Self::Profile => profile_credential(files, &context(Route::Remote)),
-            Self::Container => provide(&ECSCredentialProvider::new(), &context(Route::Container)),
-            Self::Instance => provide(&instance_provider(), &context(Route::Instance)),
+            Self::Container => provide_blocking(&ECSCredentialProvider::new(), &context(Route::Container)),
+            Self::Instance => provide_blocking(&instance_provider(), &context(Route::Instance)),
         }
     }
 }
 
-fn provide(provider: &impl ProvideCredential<Credential = Credential>, context: &Context) -> CredentialResult {
+fn provide_blocking(provider: &impl ProvideCredential<Credential = Credential>, context: &Context) -> CredentialResult {
     host::run(provider.provide_credential(context))
 }
 
 fn instance_provider() -> IMDSv2CredentialProvider {
-    match variable("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
+    match env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         Some(url) => IMDSv2CredentialProvider::new().with_endpoint(url.trim_end_matches('/')),
         None => IMDSv2CredentialProvider::new(),
     }
@@ -186,13 +196,13 @@ fn profile_credential(files: &ReadFiles, context: &Context) -> CredentialResult 
     let has = |key| profile.get(key).is_some();
     if has("role_arn") {
         // Only the default provider chain can assume a role. For a profile with a role, that chain does report errors.
-        provide(&DefaultCredentialProvider::builder().imds(instance_provider()).build(), context)
+        provide_blocking(&DefaultCredentialProvider::builder().imds(instance_provider()).build(), context)
     } else if has("aws_access_key_id") {
-        let credential = provide(&ProfileCredentialProvider::new(), context)?;
+        let credential = provide_blocking(&ProfileCredentialProvider::new(), context)?;
         credential.map(Some).ok_or("it lacks aws_secret_access_key".to_owned())
     } else if let Some(command) = profile.get("credential_process") {
-        provide(&ProcessCredentialProvider::new().with_command(command), context)
+        provide_blocking(&ProcessCredentialProvider::new().with_command(command), context)
     } else {
-        provide(&SSOCredentialProvider::new(), context)
+        provide_blocking(&SSOCredentialProvider::new(), context)
     }
 }

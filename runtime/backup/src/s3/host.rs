@@ -32,19 +32,19 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// The value of an environment variable. An empty variable counts as unset.
-pub fn variable(name: &str) -> Option<String> {
+pub fn env_var(name: &str) -> Option<String> {
     env::var_os(name)?.into_string().ok().filter(|value| !value.is_empty())
 }
 
 /// A context without network access, which records in `files` each file that it reads.
 pub fn context(files: &ReadFiles) -> Context {
-    let entry = |name: String| variable(&name).map(|value| (name, value));
+    let entry = |name: String| env_var(&name).map(|value| (name, value));
     let envs = env::vars_os().filter_map(|(name, _)| entry(name.into_string().ok()?)).collect();
     Context::new()
         .with_env(StaticEnv { home_dir: env::home_dir(), envs })
         .with_file_read(files.clone())
-        .with_command_execute(Programs)
-        .with_crypto(Ring)
+        .with_command_execute(ProcessRunner)
+        .with_crypto(RingCrypto)
 }
 
 /// Runs a future of `reqsign`. The error includes the causes and the details, which `reqsign` does not display.
@@ -59,14 +59,14 @@ pub fn run<T>(future: impl Future<Output = Result<T>>) -> Result<T, String> {
     }
 }
 
-type Contents = BTreeMap<String, Result<Vec<u8>, io::ErrorKind>>;
+type FileContents = BTreeMap<String, Result<Vec<u8>, io::ErrorKind>>;
 
 /// The files that were read, with their contents at that time.
 #[derive(Clone, Debug, Default)]
-pub struct ReadFiles(Arc<Mutex<Contents>>);
+pub struct ReadFiles(Arc<Mutex<FileContents>>);
 
 impl ReadFiles {
-    pub fn contents(&self) -> MutexGuard<'_, Contents> {
+    pub fn contents(&self) -> MutexGuard<'_, FileContents> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -91,8 +91,9 @@ pub struct Http(pub Network, pub Route);
 impl HttpSend for Http {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
         let Self(network, route) = self;
-        let agent =
-            network.agent(request.uri(), *route).map_err(|mistake| Error::config_invalid(mistake.to_string()))?;
+        let agent = network
+            .agent(request.uri(), *route)
+            .map_err(|usage_error| Error::config_invalid(usage_error.to_string()))?;
         let (head, body) = request.into_parts();
         let response = match head.method.as_str() {
             "GET" => agent.run(Request::from_parts(head, ())),
@@ -106,9 +107,9 @@ impl HttpSend for Http {
 }
 
 #[derive(Debug)]
-struct Programs;
+struct ProcessRunner;
 
-impl CommandExecute for Programs {
+impl CommandExecute for ProcessRunner {
     async fn command_execute<'a>(&'a self, program: &'a str, arguments: &'a [&'a str]) -> Result<CommandOutput> {
         execute(child::command(program, Purpose::CredentialProcess).args(arguments))
             .map_err(|error| Error::unexpected(format!("cannot run the credential_process {program}: {error}")))
@@ -139,13 +140,13 @@ fn execute(command: &mut Command) -> io::Result<CommandOutput> {
 }
 
 #[derive(Debug)]
-struct Ring;
+struct RingCrypto;
 
 fn array<const N: usize>(hash: impl AsRef<[u8]>) -> Result<[u8; N]> {
     Ok(hash.as_ref().try_into().expect("the algorithm gives this length"))
 }
 
-impl CryptoProvider for Ring {
+impl CryptoProvider for RingCrypto {
     fn sha1(&self, input: &[u8]) -> Result<[u8; 20]> {
         array(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, input))
     }

@@ -8,8 +8,8 @@ mod network;
 mod settings;
 mod tls;
 
-use crate::error::{Mistake, S3Mistake};
-use client::{Client, Signed};
+use crate::error::{S3ConfigError, UsageError};
+use client::{Client, SignedRequest};
 use rusty_s3::actions::{CompleteMultipartUploadResponse, CreateMultipartUpload, ListObjectsV2};
 use std::{
     fmt,
@@ -43,16 +43,16 @@ impl fmt::Display for S3Path {
 
 impl S3Path {
     /// Parses what follows `s3://`.
-    pub fn parse(text: &str) -> Result<Self, Mistake> {
-        let mistake = |reason| Mistake::S3 { path: text.to_owned(), reason };
+    pub fn parse(text: &str) -> Result<Self, UsageError> {
+        let usage_error = |reason| UsageError::S3 { path: text.to_owned(), reason };
         let (name, key) = text.split_once('/').unwrap_or((text, ""));
         let key = key.trim_matches('/');
         // A path segment that is empty, `.` or `..` may be normalized away in the URL of an object, but it stays in the
         // prefix of a listing. The listing would then miss the object.
         if key.contains("//") || key.split('/').any(|part| part == "." || part == "..") {
-            return Err(mistake(S3Mistake::Path));
+            return Err(usage_error(S3ConfigError::Path));
         }
-        Ok(Self { client: Arc::new(Client::new(name).map_err(mistake)?), key: key.to_owned() })
+        Ok(Self { client: Arc::new(Client::new(name).map_err(usage_error)?), key: key.to_owned() })
     }
 
     pub fn join(&self, name: &str) -> Self {
@@ -72,7 +72,7 @@ impl S3Path {
                 action.with_prefix(prefix.as_str());
                 action.with_delimiter("/");
                 token.iter().for_each(|token| action.with_continuation_token(token.as_str()));
-                Signed::new(action)
+                SignedRequest::new(action)
             })?;
             let page = parse(response, ListObjectsV2::parse_response)?;
             names.extend(page.contents.iter().filter_map(|object| object.key.strip_prefix(&prefix)).map(str::to_owned));
@@ -85,13 +85,13 @@ impl S3Path {
 
     pub fn open(&self) -> io::Result<impl Read + use<>> {
         let Self { client, key } = self;
-        let response = client.send(|bucket, credentials| Signed::new(bucket.get_object(credentials, key)))?;
+        let response = client.send(|bucket, credentials| SignedRequest::new(bucket.get_object(credentials, key)))?;
         Ok(Download(response.into_body().into_reader()))
     }
 
     pub fn delete(&self) -> io::Result<()> {
         let Self { client, key } = self;
-        client.send(|bucket, credentials| Signed::new(bucket.delete_object(credentials, key))).map(drop)
+        client.send(|bucket, credentials| SignedRequest::new(bucket.delete_object(credentials, key))).map(drop)
     }
 }
 
@@ -137,15 +137,16 @@ impl Upload {
         let id = match &mut self.id {
             Some(id) => id,
             unset @ None => {
-                let response =
-                    client.send(|bucket, credentials| Signed::new(bucket.create_multipart_upload(credentials, key)))?;
+                let response = client
+                    .send(|bucket, credentials| SignedRequest::new(bucket.create_multipart_upload(credentials, key)))?;
                 unset.insert(parse(response, CreateMultipartUpload::parse_response)?.upload_id().to_owned())
             }
         };
         let number = u16::try_from(self.etags.len() + 1).map_err(io::Error::other)?;
         let part = &self.buffer[..length];
-        let response = client
-            .send(|bucket, credentials| Signed::with_body(bucket.upload_part(credentials, key, number, id), part))?;
+        let response = client.send(|bucket, credentials| {
+            SignedRequest::with_body(bucket.upload_part(credentials, key, number, id), part)
+        })?;
         let etag = response.headers().get("etag").and_then(|etag| etag.to_str().ok());
         self.etags.push(etag.ok_or_else(|| io::Error::other("S3 returned no ETag for an uploaded part"))?.to_owned());
         self.buffer.drain(..length);
@@ -156,13 +157,15 @@ impl Upload {
     pub fn finish(mut self) -> io::Result<u64> {
         let S3Path { client, key } = &self.path.clone();
         let Some(id) = self.id.clone() else {
-            client.send(|bucket, credentials| Signed::with_body(bucket.put_object(credentials, key), &self.buffer))?;
+            client.send(|bucket, credentials| {
+                SignedRequest::with_body(bucket.put_object(credentials, key), &self.buffer)
+            })?;
             return Ok(self.length);
         };
         self.send_part(self.buffer.len())?;
         let response = client.send(|bucket, credentials| {
             let action = bucket.complete_multipart_upload(credentials, key, &id, self.etags.iter().map(String::as_str));
-            Signed::with_body(action.clone(), action.body().into_bytes())
+            SignedRequest::with_body(action.clone(), action.body().into_bytes())
         })?;
         // S3 may report the failure of this request with status 200, so the response body must be parsed.
         parse(response, CompleteMultipartUploadResponse::parse)?;
@@ -174,8 +177,9 @@ impl Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         let S3Path { client, key } = &self.path;
-        let abort =
-            |id| client.send(|bucket, credentials| Signed::new(bucket.abort_multipart_upload(credentials, key, id)));
+        let abort = |id| {
+            client.send(|bucket, credentials| SignedRequest::new(bucket.abort_multipart_upload(credentials, key, id)))
+        };
         if let Some(Err(error)) = self.id.as_deref().map(abort) {
             tracing::error!("cannot remove the unfinished upload of {}: {error}", self.path);
         }
@@ -189,7 +193,7 @@ mod tests {
     #[test]
     fn a_path_that_a_listing_would_miss_is_rejected() {
         for text in ["bucket/a//b", "bucket/./a", "bucket/a/../b"] {
-            assert!(matches!(S3Path::parse(text), Err(Mistake::S3 { reason: S3Mistake::Path, .. })), "{text}");
+            assert!(matches!(S3Path::parse(text), Err(UsageError::S3 { reason: S3ConfigError::Path, .. })), "{text}");
         }
     }
 }

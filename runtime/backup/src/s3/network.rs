@@ -1,7 +1,7 @@
 //! HTTP clients, with the certificate authorities and the proxy of this machine.
 
 use super::tls::TlsConnector;
-use crate::error::S3Mistake;
+use crate::error::S3ConfigError;
 use iosdb_net::tls::web_client_config;
 use rustls::{
     ClientConfig,
@@ -45,19 +45,19 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(bundle: Option<String>, proxies: [Option<String>; 2]) -> Result<Self, S3Mistake> {
+    pub fn new(bundle: Option<String>, proxies: [Option<String>; 2]) -> Result<Self, S3ConfigError> {
         let roots = match &bundle {
-            Some(path) => read_bundle(path).map_err(|error| S3Mistake::Bundle { path: path.clone(), error })?,
+            Some(path) => read_bundle(path).map_err(|error| S3ConfigError::Bundle { path: path.clone(), error })?,
             None => rustls_native_certs::load_native_certs().certs,
         };
         Ok(Self { tls: Arc::new(web_client_config(&roots)), has_roots: !roots.is_empty(), bundle, proxies })
     }
 
     /// A client for the server of `uri`.
-    pub fn agent(&self, uri: &Uri, route: Route) -> Result<Agent, S3Mistake> {
+    pub fn agent(&self, uri: &Uri, route: Route) -> Result<Agent, S3ConfigError> {
         let is_tls = uri.scheme_str() == Some("https");
         if is_tls && !self.has_roots {
-            return Err(S3Mistake::NoAuthorities);
+            return Err(S3ConfigError::NoAuthorities);
         }
         // A profile may assume its role with the credentials of the machine. Such requests have the route `Remote`, so
         // they are recognized by the link-local addresses of the metadata services.
@@ -67,7 +67,7 @@ impl Network {
         let is_direct =
             route != Route::Remote || is_metadata || Proxy::try_from_env().is_some_and(|proxy| proxy.is_no_proxy(uri));
         let proxy = self.proxies[usize::from(is_tls)].as_deref().filter(|_| !is_direct);
-        let proxy = proxy.map(Proxy::new).transpose().map_err(|_| S3Mistake::Proxy)?;
+        let proxy = proxy.map(Proxy::new).transpose().map_err(|_| S3ConfigError::Proxy)?;
         let timeout = Some(if route == Route::Instance { METADATA_TIMEOUT } else { TIMEOUT });
         let config = Agent::config_builder()
             .proxy(proxy)

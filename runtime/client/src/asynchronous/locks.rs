@@ -17,8 +17,8 @@ use iosdb_engine_client::{
 };
 use iosdb_net::clock::Clock;
 use iosdb_store::recipes::{
-    End, Fence, Holding, Leader, LockRequest, LockRequestOptions, PERMITS_MAX, Recipe, RecipeInput, RecipeOutput,
-    Report, Target,
+    EndReason, Fence, Leader, LockOwnership, LockRequest, LockRequestOptions, PERMITS_MAX, Recipe, RecipeInput,
+    RecipeOutput, Report, Target,
 };
 use std::{ops::Deref, sync::Arc, time::Duration};
 
@@ -131,7 +131,8 @@ impl Lease {
         };
         let recipe = RunningRecipe::start(store, Progress { value, ..Progress::default() }, make_recipe)?;
         let outcome = |progress: &mut Progress| progress.holding.clone().map(Ok).or_else(|| progress.error().map(Err));
-        let Holding { lease, fence, .. } = recipe.progress.wait(outcome).await.unwrap_or(Err(StoreError::CLOSED))?;
+        let LockOwnership { lease, fence, .. } =
+            recipe.progress.wait(outcome).await.unwrap_or(Err(StoreError::CLOSED))?;
         Ok((Self { recipe, id: lease }, fence))
     }
 
@@ -166,7 +167,7 @@ impl Lease {
         let was_held = self.is_held();
         self.recipe.input(RecipeInput::Release);
         self.recipe.progress.closed().await;
-        was_held && self.recipe.progress.read(|progress| progress.end == Some(End::Released))
+        was_held && self.recipe.progress.read(|progress| progress.end == Some(EndReason::Released))
     }
 }
 
@@ -197,7 +198,7 @@ impl Recipe for LockRequestWithDeadline {
             self.request.step(now, RecipeInput::Release, out);
             for output in &mut out[first_new..] {
                 if let RecipeOutput::Report(Report::Ended(end)) = output {
-                    *end = End::TimedOut;
+                    *end = EndReason::TimedOut;
                 }
             }
         }
@@ -267,7 +268,7 @@ impl Drop for Reporter {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// Set while the lock or lease is held.
-    pub holding: Option<Holding>,
+    pub holding: Option<LockOwnership>,
     is_at_risk: bool,
     /// The latest reason why the lock request had to wait.
     blocked_by: Option<WhyNotObtained>,
@@ -281,7 +282,7 @@ pub(super) struct Progress {
     /// The latest report of who leads an observed election. The observer's stream takes the report and leaves `None`.
     /// `Some(None)` reports that nobody leads.
     pub leader: Option<Option<Leader>>,
-    end: Option<End>,
+    end: Option<EndReason>,
 }
 
 #[derive(Debug)]
@@ -296,7 +297,7 @@ impl Progress {
             Report::Waiting { predecessor } => {
                 self.blocked_by = Some(WhyNotObtained::Busy { predecessor: predecessor.to_vec() })
             }
-            Report::Retrying { why: reason } => self.blocked_by = Some(WhyNotObtained::RequestsFailed(reason)),
+            Report::Retrying { reason } => self.blocked_by = Some(WhyNotObtained::RequestsFailed(reason)),
             Report::Held(holding) => {
                 self.holding = Some(holding);
                 self.is_at_risk = false;
@@ -306,7 +307,7 @@ impl Progress {
                 self.is_at_risk = true;
             }
             Report::Proclaimed { revision } => self.finish_proclamation(Ok(revision)),
-            Report::NotProclaimed { why: reason } => {
+            Report::NotProclaimed { reason } => {
                 self.finish_proclamation(Err(StoreError::NotDone(WhyNotDone::Refused(reason))))
             }
             Report::Leader(leader) => self.leader = Some(leader),
@@ -330,10 +331,10 @@ impl Progress {
     /// The error to return to a waiting caller. `None` while the recipe is still active.
     pub fn error(&self) -> Option<StoreError> {
         Some(StoreError::NotObtained(match self.end.as_ref()? {
-            End::Released => return Some(StoreError::CLOSED),
-            End::Lost => WhyNotObtained::Lost,
-            End::Failed(reason) => WhyNotObtained::Impossible(reason.clone()),
-            End::TimedOut => self.blocked_by.clone().unwrap_or(WhyNotObtained::NoAnswer),
+            EndReason::Released => return Some(StoreError::CLOSED),
+            EndReason::Lost => WhyNotObtained::Lost,
+            EndReason::Failed(reason) => WhyNotObtained::Impossible(reason.clone()),
+            EndReason::TimedOut => self.blocked_by.clone().unwrap_or(WhyNotObtained::NoAnswer),
         }))
     }
 }

@@ -4,11 +4,11 @@ use std::ops::RangeInclusive;
 
 pub(super) const MIB: u64 = 1 << 20;
 /// Shares are given in 128ths of the budget that remains after the fixed needs of the process.
-const PARTS: u64 = 128;
+const SHARE_DENOMINATOR: u64 = 128;
 /// See [`Share::Queue`].
 const QUEUE_KNEE_BYTES: u64 = 192 * MIB;
 
-/// How much memory a [`Demand`] gets by default. All shares together are less than half of [`PARTS`].
+/// How much memory a [`Demand`] gets by default. All shares together are less than half of [`SHARE_DENOMINATOR`].
 #[derive(Clone, Copy)]
 pub(super) enum Share {
     /// This many parts, for memory that grows with the number of clients or the size of the data.
@@ -34,7 +34,7 @@ impl Demand {
     }
 
     /// Demands exactly `units` instead, if the operator has set that number with the setting `name`.
-    pub fn or_setting(self, name: &'static str, units: Option<u64>) -> Self {
+    pub fn overridden_by(self, name: &'static str, units: Option<u64>) -> Self {
         match units {
             Some(units) => Self { units: units..=units, setting: Some(name), ..self },
             None => self,
@@ -53,7 +53,7 @@ impl Demand {
      of the memory of the container or the machine{}",
     needed.div_ceil(MIB), budget / MIB, costs.concat(), if costs.is_empty() { "" } else { ", or lower these settings" }
 )]
-pub struct Overdrawn {
+pub struct BudgetExceeded {
     needed: u64,
     budget: u64,
     costs: Vec<String>,
@@ -65,20 +65,20 @@ pub(super) fn reserve<const N: usize>(
     budget: u64,
     program_bytes: u64,
     demands: [Demand; N],
-) -> Result<([u64; N], u64), Overdrawn> {
+) -> Result<([u64; N], u64), BudgetExceeded> {
     let needed = demands.iter().map(Demand::bytes_min).fold(program_bytes, u64::saturating_add);
     let Some(mut balance) = budget.checked_sub(needed) else {
         let cost =
             |demand: &Demand| Some(format!("; `{}` takes {} MiB", demand.setting?, demand.bytes_min().div_ceil(MIB)));
-        return Err(Overdrawn { needed, budget, costs: demands.iter().filter_map(cost).collect() });
+        return Err(BudgetExceeded { needed, budget, costs: demands.iter().filter_map(cost).collect() });
     };
     // If explicit settings take most of the budget, all shares shrink by the same factor.
     let shared_bytes = (budget - program_bytes).min(balance + balance / 2);
     let grant = |demand: Demand| {
         let bytes = match demand.share {
-            Share::Table(parts) => shared_bytes / PARTS * parts,
+            Share::Table(parts) => shared_bytes / SHARE_DENOMINATOR * parts,
             Share::Queue(parts) => {
-                (shared_bytes - shared_bytes.saturating_sub(QUEUE_KNEE_BYTES) / 3 * 2) / PARTS * parts
+                (shared_bytes - shared_bytes.saturating_sub(QUEUE_KNEE_BYTES) / 3 * 2) / SHARE_DENOMINATOR * parts
             }
         };
         let (min, max) = demand.units.into_inner();

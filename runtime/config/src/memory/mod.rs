@@ -4,7 +4,7 @@
 
 mod account;
 
-pub use account::Overdrawn;
+pub use account::BudgetExceeded;
 
 use super::ClusterFile;
 use account::{
@@ -48,7 +48,7 @@ macro_rules! demands {
 
         impl Uses<Demand> {
             /// Returns the number of units that each demand is granted, and the remaining balance in bytes.
-            fn reserve(self, budget: u64) -> Result<(Uses<usize>, u64), Overdrawn> {
+            fn reserve(self, budget: u64) -> Result<(Uses<usize>, u64), BudgetExceeded> {
                 let ([$($name),*], balance) = account::reserve(budget, PROGRAM_BYTES, [$(self.$name),*])?;
                 Ok((Uses { $($name: usize::try_from($name).unwrap_or(usize::MAX)),* }, balance))
             }
@@ -93,32 +93,32 @@ impl ClusterFile {
         let peers = self.members.len().max(3) as u64 - 1;
         Uses {
             store_bytes: exactly(store_bytes(4 * MIB), 1)
-                .or_setting("max_state_bytes", self.max_state_bytes.map(store_bytes)),
+                .overridden_by("max_state_bytes", self.max_state_bytes.map(store_bytes)),
             // This never goes below the default, because replies and pages do not shrink with `max_request_bytes`.
             message_bytes: exactly(usual_message as u64, WORKING_MESSAGES)
-                .or_setting("max_request_bytes", changed(message.max(usual_message), usual_message)),
+                .overridden_by("max_request_bytes", changed(message.max(usual_message), usual_message)),
             threads: exactly(0, WORKING_MESSAGES * message.max(usual_message) as u64)
-                .or_setting("threads", changed(self.limits.threads, 0)),
+                .overridden_by("threads", changed(self.limits.threads, 0)),
             connections: demand(Table(19), 64, self.limits.connections, ClientLimits::CONNECTION_BYTES as u64)
-                .or_setting("clients_max", self.clients_max.map(|count| count as u64)),
+                .overridden_by("clients_max", self.clients_max.map(|count| count as u64)),
             client_bytes: demand(Table(7), (3 * message * self.limits.threads.max(1)) as u64, self.limits.memory, 1)
-                .or_setting("clients_memory", self.clients_memory.map(|bytes| bytes as u64)),
+                .overridden_by("clients_memory", self.clients_memory.map(|bytes| bytes as u64)),
             watch_bytes: demand(Table(4), MIB, options.watch_memory, 1),
             sessions: demand(Table(4), 256, limits.sessions, 4 << 10),
             // Counted twice: for the sessions' reply cache, and for the current batch.
             reply_bytes: demand(Queue(2), MIB, limits.cached_reply_bytes, 2),
             commands: demand(Queue(1), 1024, default.queue_max, 160)
-                .or_setting("queue_max", changed(options.queue_max, default.queue_max)),
+                .overridden_by("queue_max", changed(options.queue_max, default.queue_max)),
             command_bytes: demand(Queue(3), batch, limits.queue_bytes, 1),
             // A slot in the read queue costs at most 2.5 KiB, because long reads are allowed fewer slots. With
             // `participant_read` the cost doubles, because quorum reads have their own queue.
             reads: demand(Queue(4), 256, default.reads_max, 2560 << u8::from(options.participant_read))
-                .or_setting("reads_max", changed(options.reads_max, default.reads_max)),
+                .overridden_by("reads_max", changed(options.reads_max, default.reads_max)),
             // Counted twice, because slow clients have their own queue.
             read_bytes: demand(Queue(1), MIB / 2, limits.ready_read_bytes, 2),
             // A batch that is only on the disk keeps its digest and its location in memory.
             batches: demand(Table(2), 1 << 14, default.length as usize, 48)
-                .or_setting("length", changed(options.length as usize, default.length as usize)),
+                .overridden_by("length", changed(options.length as usize, default.length as usize)),
             // Counted three times: a follower that catches up holds twice the limit, and the rest is the overhead of
             // small batches.
             log_bytes: demand(Queue(3), MIB, limits.log_memory_bytes, 3),
@@ -130,7 +130,7 @@ impl ClusterFile {
     }
 
     /// Divides the budget into limits. Explicit settings are served first, and the defaults adapt to what is left.
-    pub fn reservations(&self) -> Result<Reservations, Overdrawn> {
+    pub fn reservations(&self) -> Result<Reservations, BudgetExceeded> {
         let (granted, balance) = self.demands().reserve(self.memory_budget())?;
         let largest_quota = largest_quota(granted.store_bytes as u64 + balance);
         let capacity = Capacity {
@@ -159,7 +159,7 @@ impl ClusterFile {
             ..self.options.clone()
         };
         if let Some(bytes) = self.disk {
-            options.fit_disk(bytes);
+            options.fit_to_disk_space(bytes);
         }
         let capacity = options.capacity.expect("set above");
         let connection_bytes = granted.connections * ClientLimits::CONNECTION_BYTES;

@@ -81,7 +81,7 @@ fn a_member_with_a_new_id_is_added_and_keeps_the_state_alone() {
     let first = site.start::<Bank>(0, Start::Bootstrap).unwrap();
     first.propose(transfer(1, 2, 10)).unwrap().unwrap();
 
-    let table = Addresses::on_host(unique_loopback_address()).table(1);
+    let table = Addresses::on_host(unique_loopback_address()).member_table(1);
     site.config.file = ClusterFile::parse("", &(fs::read_to_string(site.path("ios.toml")).unwrap() + &table)).unwrap();
     let second = site.start::<Bank>(1, Start::Join).unwrap();
     eventually(|| (first.members().unwrap().voters.len() == 2).then_some(()));

@@ -318,8 +318,8 @@ fn the_leader_admits_what_the_old_version_can_read_without_a_loss() {
         Blue,
     }
     let leader = Typed::<Sink<New>>::default();
-    let old = Typed::<Sink<Old>>::default().program();
-    let new = leader.program();
+    let old = Typed::<Sink<Old>>::default().binary_info();
+    let new = leader.binary_info();
     let binaries = BTreeMap::from([(NodeId(0), new.as_ref()), (NodeId(1), old.as_ref())]);
     for (command, missing) in [
         (New::Clear, Some("`Clear`")),
@@ -355,7 +355,7 @@ fn members_of_a_type_with_very_many_names_reach_each_other() {
         c: T,
     }
     type Huge = Option<Wide<Fields<Wide<Fields<Wide<Fields<Result<u8, u8>>>>>>>>;
-    assert_eq!(Typed::<Sink<Huge>>::default().program().unwrap().names.len(), iosdb_core::BinaryInfo::NAMES_MAX);
+    assert_eq!(Typed::<Sink<Huge>>::default().binary_info().unwrap().names.len(), iosdb_core::BinaryInfo::NAMES_MAX);
     let site = Site::new(2, "");
     let members = [0, 1].map(|id| site.start::<Sink<Huge>>(id, Start::Bootstrap).unwrap());
     members[0].propose(None).unwrap();

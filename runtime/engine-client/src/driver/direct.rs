@@ -14,7 +14,7 @@ use iosdb_core::{
     client::ClusterChoice,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
     permissions::RequiredAuthorization,
-    wire::{Encoder, FrameReader, SmallPayloads},
+    wire::{Encoder, FrameReader, PayloadArena},
 };
 use iosdb_net::{
     clock::{Clock, until},
@@ -260,7 +260,7 @@ impl DirectConnection {
         request: &ClientRequest,
     ) -> Result<ClientResponse, RequestError> {
         let mut encoder = Encoder::default();
-        let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
+        let request = request.clone().with_caller(Caller::ANONYMOUS.with_program(super::program_name()));
         let frames = login.iter().chain([&request]).map(|request| encoder.encode(request).map(|frame| frame.concat()));
         let frames: Vec<_> =
             frames.collect::<Result<_, _>>().map_err(|error| RequestError::NotDelivered(MemberError::Frame(error)))?;
@@ -280,7 +280,7 @@ impl DirectConnection {
 
     fn read_response(&mut self) -> Result<ClientResponse, MemberError> {
         let mut reader = FrameReader::<ClientResponse>::default();
-        let mut payloads = SmallPayloads::default();
+        let mut payloads = PayloadArena::default();
         let mut scratch = [0; 1 << 16];
         let mut decrypted = Vec::new();
         loop {

@@ -60,7 +60,7 @@ use iosdb_net::{
     PROGRESS_INTERVAL, Pipe, ReadBuffer, Slab, Stream, Timer,
     clock::Clock,
     enqueue_once,
-    names::{Address, Resolver},
+    names::{Address, Lookup, Resolver},
     random,
 };
 use mio::{Events, Interest, Poll, Token, Waker, net::TcpStream};
@@ -454,13 +454,13 @@ impl Driver {
     fn record_readiness(&mut self) {
         for event in &self.events {
             if event.token() == TIMER {
-                self.timer.fired();
+                self.timer.record_fired();
             }
             let key = event.token().0 as u64;
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            connection.stream.ready(event);
+            connection.stream.record_readiness(event);
             enqueue_once(&mut self.ready_connections, &mut connection.is_ready, key);
-            if connection.stream.queued() > 0 {
+            if connection.stream.queued_bytes() > 0 {
                 enqueue_once(&mut self.connections_to_flush, &mut connection.has_unsent, key);
             }
         }
@@ -515,7 +515,7 @@ impl Driver {
                 let Some(key) = self.slots[slot].connection_keys[endpoint.0] else { return };
                 let Some(connection) = self.connections.get_mut(key) else { return };
                 self.routes.route_request(slot, &mut request);
-                match self.encoder.encode_for_one(&request) {
+                match self.encoder.encode_for_one_recipient(&request) {
                     Ok(frame) => connection.stream.push(frame),
                     // The client's options keep requests below the frame limit, so this is a bug. The attempt will time
                     // out.
@@ -533,7 +533,7 @@ impl Driver {
             ClientOutput::Events { watch, next, payload } => {
                 self.watch_events.push_back(WatchEvent::Events { watch, next, payload });
             }
-            ClientOutput::WatchEnded { watch, why: reason } => {
+            ClientOutput::WatchEnded { watch, reason } => {
                 self.watch_events.push_back(WatchEvent::Ended { watch, why: reason })
             }
             ClientOutput::Event(ClientEvent::Retried { operation, attempt }) => {
@@ -565,7 +565,7 @@ impl Driver {
 
     /// Attaches the slots that were waiting for a name lookup that has now finished.
     fn attach_resolved(&mut self) {
-        while let Some((name, waiting, found)) = self.resolver.next_result() {
+        while let Some(Lookup { name, requesters: waiting, addresses: found }) = self.resolver.next_result() {
             let mut found = found.map_err(MemberError::from);
             if let Ok(addresses) = &mut found {
                 // An unresponsive address uses up a whole attempt. Start at a random address, so that the attempts do
@@ -672,7 +672,7 @@ impl Driver {
                     }
                     let peer = connection.stream.socket().peer_addr();
                     match login::login_request(self.client_options.credentials.as_ref(), self.tls.is_some(), peer) {
-                        Ok(Some(login)) => match self.encoder.encode_for_one(&login) {
+                        Ok(Some(login)) => match self.encoder.encode_for_one_recipient(&login) {
                             Ok(frame) => connection.stream.push(frame),
                             Err(error) => return self.try_next_address(key, MemberError::Frame(error)),
                         },
@@ -717,7 +717,7 @@ impl Driver {
             slots.iter().for_each(|(&slot, &endpoint)| inputs.push(slot, ClientInput::Receiving { endpoint }));
         }
         // During a TLS handshake a read can queue output, so schedule a flush.
-        if stream.queued() > 0 {
+        if stream.queued_bytes() > 0 {
             enqueue_once(&mut self.connections_to_flush, has_unsent, key);
         }
         match read {

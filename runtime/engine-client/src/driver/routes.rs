@@ -100,7 +100,7 @@ mod tests {
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload: Bytes::new() })
     }
 
-    fn written(index: u64) -> ClientResponse {
+    fn write_response(index: u64) -> ClientResponse {
         let session = session(index);
         let sequence = Sequence(1);
         let revision = Revision(1);
@@ -129,15 +129,18 @@ mod tests {
     fn write_response_goes_to_the_slot_that_last_used_its_session() {
         let mut routes = Routes::new(2);
         routes.route_request(1, &mut write(5));
-        assert_eq!(routes.route_response(&mut written(5)), Some(1));
-        assert_eq!(routes.route_response(&mut written(6)), None);
+        assert_eq!(routes.route_response(&mut write_response(5)), Some(1));
+        assert_eq!(routes.route_response(&mut write_response(6)), None);
         // The slot switches to a new session.
         routes.route_request(1, &mut write(6));
-        assert_eq!((routes.route_response(&mut written(5)), routes.route_response(&mut written(6))), (None, Some(1)));
+        assert_eq!(
+            (routes.route_response(&mut write_response(5)), routes.route_response(&mut write_response(6))),
+            (None, Some(1))
+        );
         // If a faulty node gives two slots the same session, the slot that wrote last gets the response.
         routes.route_request(0, &mut write(6));
-        assert_eq!(routes.route_response(&mut written(6)), Some(0));
+        assert_eq!(routes.route_response(&mut write_response(6)), Some(0));
         routes.route_request(1, &mut write(6));
-        assert_eq!(routes.route_response(&mut written(6)), Some(1));
+        assert_eq!(routes.route_response(&mut write_response(6)), Some(1));
     }
 }

@@ -291,7 +291,7 @@ mod tests {
     fn queued_call_times_out_as_not_done() {
         let (worker, _silent) = full_worker();
         let result = block_on(write(&worker, Nanos::millis(20)));
-        assert!(matches!(result, Ok(Outcome::NotDone { why: WhyNotDone::Deadline { .. } })), "{result:?}");
+        assert!(matches!(result, Ok(Outcome::NotDone { reason: WhyNotDone::Deadline { .. } })), "{result:?}");
     }
 
     #[test]

@@ -149,7 +149,7 @@ impl<T: Tasks> EventLoop<T> {
         if !matches!(outcome, Outcome::Done { .. }) {
             self.shared.queue().connection_errors = self.driver.connection_errors();
         }
-        if matches!(outcome, Outcome::NotDone { why: WhyNotDone::Deadline { last: None } }) {
+        if matches!(outcome, Outcome::NotDone { reason: WhyNotDone::Deadline { last: None } }) {
             let errors = self.driver.connection_errors();
             if !errors.0.is_empty() {
                 return Err(CallError::Unreachable(errors));

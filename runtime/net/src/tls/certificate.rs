@@ -15,7 +15,7 @@ use x509_parser::{
 };
 
 /// The end of the year 9999 as a Unix time, which stands for "never expires" in RFC 5280.
-pub const NO_END: u64 = 253_402_300_799;
+pub const NEVER_EXPIRES: u64 = 253_402_300_799;
 const SHOWN_NAME_MAX: usize = 128;
 
 /// An extended key usage: `serverAuth` or `clientAuth`.
@@ -102,9 +102,9 @@ impl RevocationList {
         let ([], list) = x509_parser::parse_x509_crl(der).ok()? else { return None };
         let numbers = list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
         let serials = numbers.map(|number| Serial { number, issuer: list.issuer().as_raw().to_vec() }).collect();
-        let name = shown_name(list.issuer().iter_common_name().last().and_then(|name| name.as_str().ok()));
+        let name = printable_name(list.issuer().iter_common_name().last().and_then(|name| name.as_str().ok()));
         let not_before = seconds(list.last_update());
-        let not_after = list.next_update().map_or(NO_END, seconds);
+        let not_after = list.next_update().map_or(NEVER_EXPIRES, seconds);
         Some(Self { serials, expiry: Expiry { holder: Holder::RevocationList, name, not_before, not_after } })
     }
 }
@@ -114,7 +114,7 @@ fn seconds(time: ASN1Time) -> u64 {
 }
 
 /// A common name that is safe to log: shortened, and without control characters.
-fn shown_name(name: Option<&str>) -> String {
+fn printable_name(name: Option<&str>) -> String {
     name.unwrap_or("(no name)").chars().filter(|character| !character.is_control()).take(SHOWN_NAME_MAX).collect()
 }
 
@@ -225,8 +225,8 @@ impl Certificate {
     }
 
     /// The common name, shortened and without control characters, for messages.
-    pub fn shown_name(&self) -> String {
-        shown_name(self.common_name.as_deref())
+    pub fn printable_name(&self) -> String {
+        printable_name(self.common_name.as_deref())
     }
 
     /// Whether the certificate is valid for a host name or an IP address.
@@ -240,7 +240,7 @@ impl Certificate {
             false if self.allows(Usage::Server) && !self.names.is_empty() => Holder::Member,
             false => Holder::Client,
         };
-        Expiry { holder, name: self.shown_name(), not_before: self.not_before, not_after: self.not_after }
+        Expiry { holder, name: self.printable_name(), not_before: self.not_before, not_after: self.not_after }
     }
 
     /// Whether the certificate may issue others. A version 1 certificate has no extension to say so. Like etcd and

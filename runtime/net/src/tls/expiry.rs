@@ -27,14 +27,14 @@ const REPORTED_MAX: usize = 8;
 
 /// A certificate or a revocation list in a file.
 #[derive(Clone, Debug)]
-pub struct Description {
+pub struct PemEntry {
     pub expiry: Expiry,
     pub hosts: Vec<String>,
     serial: Option<Serial>,
     revoked: Vec<Serial>,
 }
 
-impl Description {
+impl PemEntry {
     pub fn read(path: &Path) -> Result<Vec<Self>, TlsFileError> {
         read(path).map(|text| Self::parse(&text))
     }

@@ -241,7 +241,7 @@ fn a_connection_fails_its_recheck_when_its_authority_expires() {
     let (mut session, _) = Parties::new(&[&authority], &[&issue(leaf_params("leaf"), &authority)]).connected();
     assert!(!session.needs_check(expiry));
     assert!(session.needs_check(expiry + 1));
-    assert!(session.check_again(expiry + 1).unwrap_err().contains("\"authority\", which has expired"));
+    assert!(session.recheck_certificate(expiry + 1).unwrap_err().contains("\"authority\", which has expired"));
 }
 
 #[test]

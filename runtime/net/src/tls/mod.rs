@@ -22,9 +22,9 @@ mod tests;
 mod trust;
 mod verify;
 
-pub use certificate::NO_END;
+pub use certificate::NEVER_EXPIRES;
 pub use client::{ClientTls, client_config, connect, web_client_config};
-pub use expiry::Description;
+pub use expiry::PemEntry;
 pub use peers::{PeerRules, Plaintext};
 pub use provider::cipher_suites;
 pub use reload::{Certificates, TlsStatus};
@@ -139,7 +139,7 @@ pub struct TlsFileError {
 }
 
 /// The contents of the files, by path.
-type Contents = BTreeMap<PathBuf, Vec<u8>>;
+type FileContents = BTreeMap<PathBuf, Vec<u8>>;
 
 /// The parsed and validated contents of the files.
 #[derive(Debug)]
@@ -155,15 +155,15 @@ struct LoadedFiles {
     dialing_chain: Option<Vec<Certificate>>,
     /// The certificates in [`TlsSettings::ca`].
     authorities: Vec<Certificate>,
-    relation: Mutex<peers::Relation>,
+    relation: Mutex<peers::AuthorityRelation>,
     /// The common names of members, which never authenticate a user.
     member_names: Vec<String>,
     ignores_common_names: bool,
 }
 
 impl TlsSettings {
-    fn read(&self) -> Result<Contents, TlsFileError> {
-        let mut contents = Contents::new();
+    fn read(&self) -> Result<FileContents, TlsFileError> {
+        let mut contents = FileContents::new();
         if let Some(GeneratedPair { certificate, key }) = self.generated.clone() {
             contents.extend([(self.certificate.clone(), certificate.into()), (self.key.clone(), key.into())]);
         }
@@ -181,7 +181,7 @@ impl TlsSettings {
         self.peers.as_ref()?.dialing_pair.as_ref()
     }
 
-    fn load(&self, contents: &Contents) -> Result<LoadedFiles, TlsFileError> {
+    fn load(&self, contents: &FileContents) -> Result<LoadedFiles, TlsFileError> {
         let load_pair = |certificate: &PathBuf, key: &PathBuf| {
             let chain = certificates(certificate, &contents[certificate])?;
             identity((certificate, &chain), (key, &contents[key])).map(|identity| (chain, identity))
@@ -228,7 +228,7 @@ impl TlsSettings {
     fn verifier(
         &self,
         ca: &Path,
-        contents: &Contents,
+        contents: &FileContents,
         dials_without_host: bool,
     ) -> Result<Arc<ClientVerifier>, TlsFileError> {
         let trusted = trust_store(ca, &contents[ca])?;
@@ -317,7 +317,7 @@ fn trust_store(path: &Path, text: &[u8]) -> Result<TrustStore, TlsFileError> {
         if let Err(error) = webpki::anchor_from_trusted_cert(&certificate.der[..].into()) {
             return Err(file_error(
                 path,
-                format!("has an unusable certificate {:?}: {error}", certificate.shown_name()),
+                format!("has an unusable certificate {:?}: {error}", certificate.printable_name()),
             ));
         }
     }

@@ -7,7 +7,7 @@
 //! authenticated](super::Session::is_authenticated).
 
 use super::{
-    Certificates, Contents, LoadedFiles, TlsFileError, TlsSettings,
+    Certificates, FileContents, LoadedFiles, TlsFileError, TlsSettings,
     certificate::{Certificate, Usage},
     certificates, file_error,
     provider::provider,
@@ -53,7 +53,7 @@ pub enum Plaintext {
     #[default]
     Nowhere,
     /// Only to these peers, each given as `host:port`.
-    At(Vec<String>),
+    ToPeers(Vec<String>),
     /// To any peer, because this member itself has not moved to TLS yet.
     Anywhere,
 }
@@ -78,7 +78,7 @@ impl TlsSettings {
 
     /// Fails if a CA in [`TlsSettings::unrelated_ca`] and a `trusted` CA are the same, or one has issued the other.
     /// With such related CAs, a client certificate could be used as a member certificate, or vice versa.
-    pub(super) fn check_unrelated(&self, trusted: &[Certificate], contents: &Contents) -> Result<(), TlsFileError> {
+    pub(super) fn check_unrelated(&self, trusted: &[Certificate], contents: &FileContents) -> Result<(), TlsFileError> {
         let Some(path) = &self.unrelated_ca else { return Ok(()) };
         if are_related(trusted, &certificates(path, &contents[path])?) {
             let reason = "client_ca and peer_ca share an authority, so a client could use its certificate to act as a \
@@ -114,7 +114,7 @@ impl Certificates {
 /// The last result of [`Certificates::shares_authority`]. It is cached because it may verify signatures, and every
 /// request for metrics needs it.
 #[derive(Default, Debug)]
-pub(super) struct Relation {
+pub(super) struct AuthorityRelation {
     other_files: Weak<LoadedFiles>,
     is_related: bool,
 }

@@ -1,12 +1,12 @@
 //! Reloads the certificates without a restart. A background thread polls the files, because a slow disk must not block
 //! the event loop. New sessions use the new files. An existing session continues as long as the other side's
-//! certificate is still trusted according to the new files: see [`Session::check_again`].
+//! certificate is still trusted according to the new files: see [`Session::recheck_certificate`].
 //!
 //! New files are used only if they introduce no new [defect](Defect). At startup a defect causes only a warning,
 //! because there are no older files to fall back on, and the member must run: it is needed for the quorum.
 
 use super::{
-    Contents, LoadedFiles, Plaintext, Session, TlsFileError, TlsMode, TlsSettings,
+    FileContents, LoadedFiles, Plaintext, Session, TlsFileError, TlsMode, TlsSettings,
     certificate::{Certificate, Usage, date},
     connect,
     expiry::RecentClients,
@@ -108,7 +108,9 @@ impl Certificates {
     pub fn dials_with_tls(&self, address: &str, is_https: bool) -> bool {
         let may_be_plain = match self.settings.peers.as_ref().map(|rules| &rules.plaintext) {
             None | Some(Plaintext::Nowhere) => false,
-            Some(Plaintext::At(addresses)) => addresses.iter().any(|plaintext_address| plaintext_address == address),
+            Some(Plaintext::ToPeers(addresses)) => {
+                addresses.iter().any(|plaintext_address| plaintext_address == address)
+            }
             Some(Plaintext::Anywhere) => true,
         };
         self.mode() >= TlsMode::Prefer && (is_https || !may_be_plain)
@@ -170,9 +172,9 @@ pub(super) struct Reloader {
     files: TlsSettings,
     /// The host name or IP address that clients use for this member.
     host: Option<ServerName<'static>>,
-    contents_in_use: Contents,
+    contents_in_use: FileContents,
     loaded: Arc<LoadedFiles>,
-    last_read: Option<Result<Contents, TlsFileError>>,
+    last_read: Option<Result<FileContents, TlsFileError>>,
     shared: Arc<Mutex<Shared>>,
     failure_log: LogLimiter,
 }
@@ -226,7 +228,7 @@ impl Reloader {
         }
     }
 
-    fn reload(&mut self, contents: Contents, unix_seconds: u64) -> Result<(), TlsFileError> {
+    fn reload(&mut self, contents: FileContents, unix_seconds: u64) -> Result<(), TlsFileError> {
         if contents == self.contents_in_use {
             return Ok(());
         }

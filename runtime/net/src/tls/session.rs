@@ -39,12 +39,12 @@ pub struct Session {
     /// Why the handshake has failed.
     failure: Option<String>,
     /// `Some` only if this side is a member and requires a certificate from the other side.
-    last_check: Option<Check>,
+    last_check: Option<CertificateCheck>,
 }
 
 /// The latest check of the other side's certificate.
 #[derive(Debug)]
-struct Check {
+struct CertificateCheck {
     certificates: Certificates,
     /// The files used for that check.
     files: Weak<LoadedFiles>,
@@ -75,7 +75,7 @@ impl Session {
 
     /// Records that the handshake is verified against `files`, the current contents of `certificates`.
     pub(super) fn with_certificate_check(self, certificates: &Certificates, files: &Arc<LoadedFiles>) -> Self {
-        let last_check = files.verifier.as_ref().map(|verifier| Check {
+        let last_check = files.verifier.as_ref().map(|verifier| CertificateCheck {
             certificates: certificates.clone(),
             files: Arc::downgrade(files),
             expires: None,
@@ -86,9 +86,11 @@ impl Session {
     }
 
     /// Whether a certificate has expired, or this side's TLS files have changed, since the last check.
-    /// This call is much cheaper than [`Session::check_again`].
+    /// This call is much cheaper than [`Session::recheck_certificate`].
     pub fn needs_check(&self, unix_seconds: u64) -> bool {
-        let Some(Check { certificates, files, expires: Some(expires), trust_expires, .. }) = &self.last_check else {
+        let Some(CertificateCheck { certificates, files, expires: Some(expires), trust_expires, .. }) =
+            &self.last_check
+        else {
             return false;
         };
         unix_seconds > *expires.min(trust_expires) || files.as_ptr() != Arc::as_ptr(&certificates.loaded())
@@ -96,7 +98,7 @@ impl Session {
 
     /// Checks the other side's certificate with the files now in use. If the check fails, the caller must close the
     /// connection, and the error says why.
-    pub fn check_again(&mut self, unix_seconds: u64) -> Result<(), String> {
+    pub fn recheck_certificate(&mut self, unix_seconds: u64) -> Result<(), String> {
         let role = self.role_of_other_side();
         let (Some(check), Some(chain @ [leaf, intermediates @ ..])) =
             (&mut self.last_check, self.connection.peer_certificates())
@@ -134,6 +136,13 @@ impl Session {
     /// plaintext.
     pub fn is_authenticated(&self) -> bool {
         self.last_check.is_some() || self.side == Side::Client
+    }
+
+    /// The former name of [`Self::is_authenticated`]. It remains because it is reachable from the public API of
+    /// `iosdb-client`, which is frozen.
+    #[deprecated(note = "renamed to `is_authenticated`")]
+    pub fn identifies(&self) -> bool {
+        self.is_authenticated()
     }
 
     fn verified_certificate(&self) -> Option<&CertificateDer<'static>> {
@@ -181,7 +190,7 @@ impl Session {
             }
             self.records.count_records(&unread[..length]);
             self.connection.process_new_packets().map_err(|error| self.record_failure(&error))?;
-            if let Some(Check { expires: expires @ None, certificates, client, .. }) = &mut self.last_check
+            if let Some(CertificateCheck { expires: expires @ None, certificates, client, .. }) = &mut self.last_check
                 && !self.connection.is_handshaking()
             {
                 let chain = parse_chain(self.connection.peer_certificates().unwrap_or_default());

@@ -105,13 +105,13 @@ fn pipes_speak_tls_as_client_and_as_server() {
     for (index, pipe) in pipes.iter_mut().enumerate() {
         pipe.register(poll.registry(), Token(index)).unwrap();
         pipe.push(Encoded::Contiguous(&text));
-        assert_eq!(pipe.queued(), text.len(), "data that waits for the handshake counts as queued");
+        assert_eq!(pipe.queued_bytes(), text.len(), "data that waits for the handshake counts as queued");
     }
     let mut received = [Vec::new(), Vec::new()];
     while received.iter().any(|received| *received != text) {
         poll.poll(&mut events, Some(Duration::from_secs(60))).unwrap();
         assert!(!events.is_empty(), "the transfer has stalled");
-        events.iter().for_each(|event| pipes[event.token().0].ready(event));
+        events.iter().for_each(|event| pipes[event.token().0].record_readiness(event));
         for (pipe, received) in pipes.iter_mut().zip(&mut received) {
             let take = |bytes: &[u8]| received.write_all(bytes).map_err(crate::PipeError::Io);
             pipe.read_with_budget(&mut { usize::MAX }, &mut [0; 4096], take).unwrap();
@@ -145,7 +145,7 @@ fn reloader(fixture: &Fixture) -> Reloader {
 }
 
 /// Reads the files twice, because a change takes effect only when two reads agree.
-fn settle(reloader: &mut Reloader, unix_seconds: u64) -> TlsStatus {
+fn refresh_twice(reloader: &mut Reloader, unix_seconds: u64) -> TlsStatus {
     (0..2).for_each(|_| reloader.refresh(Time::ZERO, unix_seconds));
     reloader.status()
 }
@@ -215,12 +215,12 @@ fn bad_files_do_not_replace_good_ones() {
         let mut reloader = reloader(&fixture);
         let expires = reloader.status().expires;
         change(&fixture);
-        let status = settle(&mut reloader, NOW);
+        let status = refresh_twice(&mut reloader, NOW);
         assert!(status.reload_error.as_ref().is_some_and(|error| error.contains(expected)), "{expected}: {status:?}");
         assert_eq!((status.expires, status.reload_failures), (expires, 1));
         fixture.renew(|_| ());
         write_ca(&fixture, fixture.authority.pem());
-        assert_eq!(settle(&mut reloader, NOW).reload_error, None, "{expected}");
+        assert_eq!(refresh_twice(&mut reloader, NOW).reload_error, None, "{expected}");
     }
 }
 
@@ -232,8 +232,8 @@ fn a_certificate_is_used_as_soon_as_it_is_valid() {
         params.not_before = date_time_ymd(2039, 1, 1);
         params.not_after = date_time_ymd(2040, 1, 1);
     });
-    assert_ne!(settle(&mut reloader, NOW).expires, LATER);
-    assert_eq!(settle(&mut reloader, LATER - 1).expires, LATER);
+    assert_ne!(refresh_twice(&mut reloader, NOW).expires, LATER);
+    assert_eq!(refresh_twice(&mut reloader, LATER - 1).expires, LATER);
 }
 
 #[test]
@@ -241,9 +241,9 @@ fn renewed_certificate_must_keep_one_of_its_names() {
     let fixture = Fixture::new();
     let mut reloader = Reloader::new(fixture.files.clone(), Some("10.0.0.1:2379"), NOW).unwrap();
     fixture.renew(|params| *params = CertificateParams::new(["elsewhere".to_owned()]).unwrap());
-    assert!(settle(&mut reloader, NOW).reload_error.unwrap().contains("has none of the names"));
+    assert!(refresh_twice(&mut reloader, NOW).reload_error.unwrap().contains("has none of the names"));
     fixture.renew(|_| ());
-    assert_eq!(settle(&mut reloader, NOW).reload_error, None);
+    assert_eq!(refresh_twice(&mut reloader, NOW).reload_error, None);
 }
 
 #[test]
@@ -258,11 +258,14 @@ fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
     fs::write(&fixture.files.key, key.serialize_pem()).unwrap();
     fs::write(&fixture.files.certificate, leaf.pem() + &intermediate.pem()).unwrap();
     assert!(
-        settle(&mut reloader, LATER + 1).reload_error.unwrap().contains("intermediate certificate that has expired")
+        refresh_twice(&mut reloader, LATER + 1)
+            .reload_error
+            .unwrap()
+            .contains("intermediate certificate that has expired")
     );
-    assert_eq!(settle(&mut reloader, NOW).expires, LATER);
+    assert_eq!(refresh_twice(&mut reloader, NOW).expires, LATER);
     fs::write(&fixture.files.certificate, leaf.pem()).unwrap();
-    assert!(settle(&mut reloader, NOW).reload_error.unwrap().contains("lacks an intermediate certificate"));
+    assert!(refresh_twice(&mut reloader, NOW).reload_error.unwrap().contains("lacks an intermediate certificate"));
 }
 
 #[test]
@@ -338,7 +341,7 @@ fn reload_is_rejected_if_the_new_ca_distrusts_the_member_certificate() {
     let mut reloader = Reloader::new(files, Some("localhost:2380"), NOW).unwrap();
     assert_eq!(reloader.status().defect, None);
     fs::write(fixture.files.ca.as_ref().unwrap(), Fixture::new().authority.pem()).unwrap();
-    assert!(settle(&mut reloader, NOW).reload_error.unwrap().contains("would be refused by the other members"));
+    assert!(refresh_twice(&mut reloader, NOW).reload_error.unwrap().contains("would be refused by the other members"));
 }
 
 #[test]

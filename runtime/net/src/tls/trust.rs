@@ -11,7 +11,7 @@
 //! validates that one path, which adds strict parsing and name constraints.
 
 use super::{
-    HOW_TO_ISSUE, NO_END,
+    HOW_TO_ISSUE, NEVER_EXPIRES,
     certificate::{Certificate, Usage},
     provider::provider,
     verify::reject,
@@ -57,7 +57,7 @@ impl Chain {
         let parse = |der: &CertificateDer<'_>| -> Result<Certificate, Error> {
             let certificate = Certificate::parse(der).ok_or(CertificateError::BadEncoding)?;
             match certificate.malformation {
-                Some(malformation) => reject(format_args!("{:?} {malformation}", certificate.shown_name())),
+                Some(malformation) => reject(format_args!("{:?} {malformation}", certificate.printable_name())),
                 None => Ok(certificate),
             }
         };
@@ -96,7 +96,7 @@ impl TrustStore {
             ));
         }
         let chain_bytes: usize = chain.certificates().map(|certificate| certificate.der.len()).sum();
-        let mut search = Search {
+        let mut search = PathSearch {
             trusted: &self.certificates,
             // `webpki` cannot validate the path of a version 1 certificate, so only the simplest path is accepted.
             intermediates: if leaf.is_version_1 { &[] } else { &chain.intermediates },
@@ -128,7 +128,7 @@ impl TrustStore {
     /// The earliest Unix time, at or after `from`, at which a trusted certificate expires.
     pub fn next_expiry(&self, from: u64) -> u64 {
         let expiries = self.certificates.iter().map(|certificate| certificate.not_after);
-        expiries.filter(|expiry| *expiry >= from).min().unwrap_or(NO_END)
+        expiries.filter(|expiry| *expiry >= from).min().unwrap_or(NEVER_EXPIRES)
     }
 }
 
@@ -136,7 +136,7 @@ impl TrustStore {
 ///
 /// The search matches issuers by name. It verifies signatures only once a path has reached a trusted certificate, and
 /// begins at that end. So it never computes with a key that an unauthenticated client has chosen.
-struct Search<'a, 'u> {
+struct PathSearch<'a, 'u> {
     trusted: &'a [Certificate],
     intermediates: &'a [Certificate],
     usages: &'u [Usage],
@@ -155,9 +155,9 @@ struct CheckedSignature<'a> {
     is_valid: bool,
 }
 
-impl<'a> Search<'a, '_> {
+impl<'a> PathSearch<'a, '_> {
     /// Accounts for work that is about to be done. After one failure, all later calls fail too.
-    fn spend(&mut self, work: usize) -> Result<(), Error> {
+    fn charge_work(&mut self, work: usize) -> Result<(), Error> {
         self.work = self.work.saturating_add(work);
         if self.work > WORK_MAX { Err(CertificateError::UnknownIssuer.into()) } else { Ok(()) }
     }
@@ -166,7 +166,7 @@ impl<'a> Search<'a, '_> {
     fn extend(&mut self, path: &mut Vec<&'a Certificate>) -> Option<&'a Certificate> {
         let last = path[path.len() - 1];
         for trusted in possible_issuers(self.trusted, last) {
-            self.spend(WORK_PER_CANDIDATE).ok()?;
+            self.charge_work(WORK_PER_CANDIDATE).ok()?;
             match self.validate(&[&path[..], &[trusted]].concat()) {
                 Ok(()) => return Some(trusted),
                 // A wrong signature only means that another authority has the same name, so it does not replace an
@@ -179,7 +179,7 @@ impl<'a> Search<'a, '_> {
             return None;
         }
         for issuer in possible_issuers(self.intermediates, last) {
-            self.spend(WORK_PER_CANDIDATE).ok()?;
+            self.charge_work(WORK_PER_CANDIDATE).ok()?;
             let is_loop = path.iter().any(|known| known.subject == issuer.subject && known.key == issuer.key);
             if is_loop {
                 continue;
@@ -200,17 +200,17 @@ impl<'a> Search<'a, '_> {
             let issuer = path[position];
             self.verify_signature(certificate, issuer)?;
             if let Some(reason) = issuer_error(issuer, position - 1, self.usages, self.now) {
-                return reject(format_args!("depends on the issuer {:?}, which {reason}", issuer.shown_name()));
+                return reject(format_args!("depends on the issuer {:?}, which {reason}", issuer.printable_name()));
             }
             if certificate.depends_on_policies {
-                let name = certificate.shown_name();
+                let name = certificate.printable_name();
                 return reject(format_args!("{name:?} requires certificate policies, which Ios does not evaluate"));
             }
         }
         if path[0].is_version_1 {
             return if path[1].name_constraint_count == 0 { Ok(()) } else { reject("is subject to name constraints") };
         }
-        self.spend(webpki_work(path))?;
+        self.charge_work(webpki_work(path))?;
         validate_with_webpki(path, self.now)
     }
 
@@ -228,7 +228,7 @@ impl<'a> Search<'a, '_> {
         let is_valid = match self.signatures.iter().find(is_same) {
             Some(checked) => checked.is_valid,
             None => {
-                self.spend(signature_work(issuer) + certificate.der.len() / HASHED_BYTES_PER_UNIT)?;
+                self.charge_work(signature_work(issuer) + certificate.der.len() / HASHED_BYTES_PER_UNIT)?;
                 let is_valid = certificate.is_signed_by(issuer, algorithms);
                 self.signatures.push(CheckedSignature { certificate, issuer, is_valid });
                 is_valid
@@ -336,7 +336,7 @@ fn validate_with_webpki(path: &[&Certificate], now: UnixTime) -> Result<(), Erro
     }
 }
 
-/// Accepts exactly the signatures along a path that [`Search`] has verified, so that none is computed twice.
+/// Accepts exactly the signatures along a path that [`PathSearch`] has verified, so that none is computed twice.
 #[derive(Debug)]
 struct VerifiedSignatures<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,

@@ -101,7 +101,7 @@ impl ClientVerifier {
         if certificate.names.is_empty() && !self.ignores_hosts_of(certificate, role) {
             reject("names no host, so it cannot belong to a member")
         } else if !rules.names.is_empty() && !rules.names.contains(&name) {
-            reject(format_args!("has the common name {:?}, which is not in peer_names", certificate.shown_name()))
+            reject(format_args!("has the common name {:?}, which is not in peer_names", certificate.printable_name()))
         } else {
             Ok(())
         }

@@ -50,9 +50,16 @@ impl Clients {
         let mut cpu_budget = CpuBudget::new(CPU_TIME_PER_ITERATION);
         while let Some(id) = self.certificate_checks.to_recheck.pop_if(|_| cpu_budget.begin_step()) {
             let Some(connection) = self.table.get_mut(id) else { continue };
-            let Some(Err(reason)) = connection.pipe.tls().map(|tls| tls.check_again(unix_seconds)) else { continue };
+            let Some(Err(reason)) = connection.pipe.tls().map(|tls| tls.recheck_certificate(unix_seconds)) else {
+                continue;
+            };
             if let Some(suppressed) = self.handshake_log.record(now) {
-                tracing::warn!(client = %connection.caller, suppressed, why = reason, "closed the connection of a client");
+                tracing::warn!(
+                    client = %connection.caller,
+                    suppressed,
+                    why = reason,
+                    "closed the connection of a client"
+                );
             }
             self.close(now, id, &reason, inputs);
         }

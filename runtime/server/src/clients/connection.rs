@@ -1,7 +1,7 @@
 //! One client connection, and the choice of its protocol.
 
-use super::native::Native;
-use crate::gateway::{Remote, Scope};
+use super::native::NativeState;
+use crate::gateway::{RemoteClient, Scope};
 use iosdb_core::{Caller, Time, wire::MAGIC};
 use iosdb_net::{NATIVE_ALPN, Pipe, PipeError, TlsError};
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ const BACKPRESSURE_THRESHOLD: usize = 1 << 20;
 pub(super) enum Protocol {
     /// The TLS handshake is under way, or the client has sent nothing yet. Holds the bytes of the first read.
     Unknown(Vec<u8>),
-    Native(Native),
+    Native(NativeState),
     /// Any other protocol, such as HTTP/1.1, or HTTP/2 with gRPC. The gateway holds the protocol's state.
     Http {
         /// The gateway takes no more input until the client has read a response.
@@ -44,8 +44,9 @@ pub(super) struct Connection {
     /// Which requests are allowed at the listener that accepted the connection.
     pub(super) listener_scope: Scope,
     /// The connection was accepted although the connection limit, or its listener's share of that limit, was reached.
-    pub(super) is_surplus: bool,
-    /// The head of an HTTP request, or the HTTP/2 preface, has arrived. See [`crate::gateway::Gateway::is_identified`].
+    pub(super) is_over_limit: bool,
+    /// The head of an HTTP request, or the HTTP/2 preface, has arrived. See
+    /// [`crate::gateway::Gateway::has_identified_protocol`].
     pub(super) has_http_head: bool,
     /// The connection's first request must arrive by this time.
     pub(super) identify_deadline: Time,
@@ -60,9 +61,11 @@ pub(super) struct Connection {
     pub(super) is_in_read_queue: bool,
     /// Whether the connection is listed in `Clients::unsent`.
     pub(super) is_in_send_queue: bool,
-    /// The first number is the bytes charged to the memory budget for this connection. The second is how many of those
-    /// bytes also count toward the memory limit for connections that have sent no complete request yet.
-    pub(super) charged_bytes: (usize, usize),
+    /// The bytes charged to the memory budget for this connection.
+    pub(super) charged_bytes: usize,
+    /// How many of `charged_bytes` also count toward the memory limit for connections that have sent no complete
+    /// request yet.
+    pub(super) charged_unidentified_bytes: usize,
 }
 
 impl Connection {
@@ -73,7 +76,7 @@ impl Connection {
             address,
             caller: Caller::from_address(address),
             listener_scope,
-            is_surplus: false,
+            is_over_limit: false,
             has_http_head: false,
             identify_deadline: now,
             handshake_bytes: 0,
@@ -82,7 +85,8 @@ impl Connection {
             is_at_eof: false,
             is_in_read_queue: false,
             is_in_send_queue: false,
-            charged_bytes: (0, 0),
+            charged_bytes: 0,
+            charged_unidentified_bytes: 0,
         }
     }
 
@@ -103,7 +107,7 @@ impl Connection {
         }
         let is_native = tls.and_then(|tls| tls.alpn()).map_or(first_bytes[0] == MAGIC, |alpn| alpn == NATIVE_ALPN);
         self.protocol = match is_native && self.listener_scope != Scope::Monitoring {
-            true => Protocol::Native(Native::default()),
+            true => Protocol::Native(NativeState::default()),
             false => Protocol::Http { is_paused: false },
         };
         Ok(Some(first_bytes))
@@ -120,30 +124,35 @@ impl Connection {
         self.listener_scope != Scope::Monitoring || self.is_loopback()
     }
 
-    pub(super) fn remote(&mut self) -> Remote {
+    pub(super) fn remote(&mut self) -> RemoteClient {
         let has_tls = self.pipe.tls().is_some();
-        Remote { caller: self.caller.clone(), scope: self.scope(), has_tls, is_confidential: self.is_confidential() }
+        RemoteClient {
+            caller: self.caller.clone(),
+            scope: self.scope(),
+            has_tls,
+            is_confidential: self.is_confidential(),
+        }
     }
 
     /// Which requests the client may currently make.
     pub(super) fn scope(&self) -> Scope {
-        if self.is_surplus && self.listener_scope == Scope::Full { Scope::Surplus } else { self.listener_scope }
+        if self.is_over_limit && self.listener_scope == Scope::Full { Scope::OverLimit } else { self.listener_scope }
     }
 
-    /// Whether the client has sent a native request or the head of an HTTP request. A surplus connection never counts
-    /// as identified.
+    /// Whether the client has sent a native request or the head of an HTTP request. An over-limit connection never
+    /// counts as identified.
     pub(super) fn is_identified(&self) -> bool {
         match &self.protocol {
             Protocol::Unknown(_) => false,
             Protocol::Native(native) => native.is_identified,
-            Protocol::Http { .. } => self.has_http_head && !self.is_surplus,
-            Protocol::Closing { .. } => !self.is_surplus,
+            Protocol::Http { .. } => self.has_http_head && !self.is_over_limit,
+            Protocol::Closing { .. } => !self.is_over_limit,
         }
     }
 
     /// Whether the member has stopped reading requests until the client reads its responses.
     pub(super) fn has_backpressure(&self) -> bool {
-        self.pipe.queued() > BACKPRESSURE_THRESHOLD || matches!(self.protocol, Protocol::Http { is_paused: true })
+        self.pipe.queued_bytes() > BACKPRESSURE_THRESHOLD || matches!(self.protocol, Protocol::Http { is_paused: true })
     }
 
     /// Whether there may be data to read, and backpressure does not prevent reading.

@@ -33,7 +33,7 @@ impl Deadlines {
     }
 
     /// A connection whose deadline has passed. Later calls return the same connection until its deadline changes.
-    pub(super) fn due(&self, now: Time) -> Option<ConnectionId> {
+    pub(super) fn next_due(&self, now: Time) -> Option<ConnectionId> {
         self.by_time.first().filter(|(at, _)| *at <= now).map(|(_, connection)| *connection)
     }
 }
@@ -49,9 +49,9 @@ mod tests {
             deadlines.set(ConnectionId(connection), at.map(Time));
         }
         assert_eq!(deadlines.first(), Some(Time(10)));
-        assert_eq!((deadlines.due(Time(9)), deadlines.due(Time(10))), (None, Some(ConnectionId(1))));
+        assert_eq!((deadlines.next_due(Time(9)), deadlines.next_due(Time(10))), (None, Some(ConnectionId(1))));
         deadlines.set(ConnectionId(1), None);
-        assert_eq!((deadlines.due(Time(19)), deadlines.due(Time(25))), (None, Some(ConnectionId(2))));
+        assert_eq!((deadlines.next_due(Time(19)), deadlines.next_due(Time(25))), (None, Some(ConnectionId(2))));
         deadlines.set(ConnectionId(2), None);
         assert!(deadlines.by_connection.is_empty() && deadlines.by_time.is_empty());
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use iosdb_core::{
     ClusterId, Incarnation, Index, Latencies, Nanos, NodeId, Revision, View,
     message::{Body, ClientRequest, Host, Report, ReportedRole, Status, Storage, Utilization},
-    wire::{FrameReader, Framed, SmallPayloads},
+    wire::{FrameReader, Framed, PayloadArena},
 };
 use mio::{Events, Poll};
 use std::{
@@ -48,13 +48,13 @@ fn status() -> Status {
         reachable: vec![NodeId(0), NodeId(1)],
         commit_index: Index(10),
         applied: Index(9),
-        last: Index(11),
+        last_index: Index(11),
         revision: Revision(8),
         state_hash: 1,
         sessions: 2,
         log_time: Time(5),
-        time_of_day: Default::default(),
-        unknown: 0,
+        wall_clock_time: Default::default(),
+        unreadable_entries: 0,
         log_incomplete: false,
         timeout: Nanos::millis(500),
     }
@@ -84,7 +84,7 @@ pub fn responses(socket: &mut TcpStream) -> Vec<ClientResponse> {
     let mut scratch = [0; 1024];
     while let Ok(read @ 1..) = socket.read(&mut scratch) {
         let mut bytes = &scratch[..read];
-        responses.extend(std::iter::from_fn(|| reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap()));
+        responses.extend(std::iter::from_fn(|| reader.read(&mut bytes, &mut PayloadArena::default()).unwrap()));
     }
     responses
 }
@@ -139,8 +139,8 @@ impl Fixture {
     }
 
     /// Whether the gateway has a call in progress on any connection.
-    pub fn has_call(&self) -> bool {
-        self.clients.table.iter().any(|(id, _)| self.clients.gateway.has_call(id))
+    pub fn has_active_call(&self) -> bool {
+        self.clients.table.iter().any(|(id, _)| self.clients.gateway.has_active_call(id))
     }
 
     pub fn has_unsent(&self) -> bool {
@@ -172,7 +172,7 @@ impl Fixture {
     pub fn run_iteration(&mut self) {
         let mut events = Events::with_capacity(1024);
         self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
-        events.iter().for_each(|event| self.clients.ready(Source::from_token(event.token()), event));
+        events.iter().for_each(|event| self.clients.record_readiness(EventSource::from_token(event.token()), event));
         self.clients.receive(self.now, self.poll.registry(), &mut self.inputs);
         while let Some(detail) = self.clients.needs_status(self.now) {
             let member = MemberStatus {
@@ -184,7 +184,7 @@ impl Fixture {
                 storage: Default::default(),
                 unix_ns: 0,
             };
-            let diagnostics = (detail == Detail::Diagnostics).then(|| Box::new(self.diagnostics()));
+            let diagnostics = (detail == StatusDetail::Diagnostics).then(|| Box::new(self.diagnostics()));
             self.clients.serve(self.now, NodeStatus { member, diagnostics }, &mut self.inputs);
         }
         self.clients.flush(self.now, &mut self.inputs);
@@ -200,10 +200,10 @@ impl Fixture {
             scrub: Default::default(),
             status: self.status.clone(),
             client_addresses: BTreeMap::new(),
-            queued: Utilization { used: 6, limit: 10 },
-            kept: Utilization { used: 7, limit: 100 },
+            queued_commands: Utilization { used: 6, limit: 10 },
+            log_entries: Utilization { used: 7, limit: 100 },
             member_startup_options: BTreeMap::new(),
-            kept_bytes: Utilization::default(),
+            log_bytes: Utilization::default(),
             lag: self.lag,
             behind_for: self.behind_for,
             is_catching_up: false,

@@ -31,7 +31,7 @@ impl Clients {
     /// the node must not receive a request from a connection after it was told that the connection is closed.
     #[cold]
     pub(super) fn deliver_released(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        for (id, traffic) in self.gateway.take_released() {
+        for (id, traffic) in self.gateway.take_released_traffic() {
             if self.table.get(id).is_some_and(|connection| matches!(connection.protocol, Protocol::Native(_))) {
                 self.deliver(now, id, traffic, inputs);
             }

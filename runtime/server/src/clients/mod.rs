@@ -26,16 +26,16 @@ mod tests;
 mod workers;
 
 pub use table::ClientLimits;
-pub(crate) use table::SURPLUS_MAX;
+pub(crate) use table::OVER_LIMIT_CONNECTIONS_MAX;
 pub use workers::THREADS_MAX;
 pub(crate) use workers::Workers;
 
 use crate::{
     certificates::PortCertificates,
-    gateway::{Gateway, Login, Scope, Traffic},
+    gateway::{Gateway, LoginResult, Scope, Traffic},
     metrics::{Counter, Registry},
-    seam::{ClientUsage, ConnectionStatus, Detail, NodeStatus},
-    source::Source,
+    seam::{ClientUsage, ConnectionStatus, NodeStatus, StatusDetail},
+    source::EventSource,
 };
 use certificate_checks::CertificateChecks;
 use connection::{Accepted, Connection, Protocol};
@@ -88,10 +88,10 @@ type ReadQueue = FairQueue<(Tenant, ConnectionId)>;
 pub(crate) struct Clients {
     listeners: Vec<(Listener, Scope)>,
     /// Accepted connections that wait to be assigned to [workers]. `None` without workers.
-    for_workers: Option<Vec<Accepted>>,
+    accepted_for_workers: Option<Vec<Accepted>>,
     table: Table,
     gateway: Box<dyn Gateway>,
-    /// The constant result of [`Gateway::intercepts`].
+    /// The constant result of [`Gateway::injects_faults`].
     is_intercepted: bool,
     pub(crate) root_on_loopback: bool,
     /// False while the node is still reading its state from disk.
@@ -121,9 +121,9 @@ impl Clients {
     pub(crate) fn new(limits: ClientLimits, gateway: Box<dyn Gateway>, metrics: ClientMetrics) -> Self {
         Self {
             listeners: Vec::new(),
-            for_workers: None,
+            accepted_for_workers: None,
             table: Table::new(limits, metrics.evictions),
-            is_intercepted: gateway.intercepts(),
+            is_intercepted: gateway.injects_faults(),
             gateway,
             root_on_loopback: false,
             is_open: false,
@@ -153,12 +153,12 @@ impl Clients {
         self.certificates = certificates.clone();
         let help = "Increases every second while changed TLS files cannot be loaded. The old certificates stay in use";
         let failures = move || ConstCounter::new(certificates.reload_failures());
-        metrics.sampled("ios_tls_reload_failures_total", help, failures);
+        metrics.declare_sampled("ios_tls_reload_failures_total", help, failures);
     }
 
     /// Adds a listener. Its connections are allowed to make the requests in `scope`.
     pub(crate) fn listen(&mut self, mut listener: Listener, scope: Scope, poll: &mio::Registry) -> io::Result<()> {
-        listener.register(poll, Source::ClientListener.token())?;
+        listener.register(poll, EventSource::ClientListener.token())?;
         self.listeners.push((listener, scope));
         Ok(())
     }
@@ -176,28 +176,30 @@ impl Clients {
 
     /// Passes the accepted connections to `workers`, if there are any. From then on, all new connections go to the
     /// workers, except those to the `metrics` address.
-    pub(crate) fn hand_over(&mut self, workers: &mut Workers) {
+    pub(crate) fn hand_over_to_workers(&mut self, workers: &mut Workers) {
         if !workers.is_empty() {
-            self.for_workers.get_or_insert_default().drain(..).for_each(|accepted| workers.adopt(accepted));
+            self.accepted_for_workers.get_or_insert_default().drain(..).for_each(|accepted| workers.adopt(accepted));
         }
     }
 
     /// Waits for readiness events, on a thread that serves only clients.
     pub(crate) fn poll(&mut self, poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
         crate::source::poll(poll, events, timeout)?;
-        events.iter().for_each(|event| self.ready(Source::from_token(event.token()), event));
+        events.iter().for_each(|event| self.record_readiness(EventSource::from_token(event.token()), event));
         Ok(())
     }
 
     /// Records a readiness event of the poll, if it concerns clients.
-    pub(crate) fn ready(&mut self, source: Source, event: &Event) {
+    pub(crate) fn record_readiness(&mut self, source: EventSource, event: &Event) {
         match source {
-            Source::ClientListener => self.listeners.iter_mut().for_each(|(listener, _)| listener.ready()),
-            Source::Client(id) => {
+            EventSource::ClientListener => {
+                self.listeners.iter_mut().for_each(|(listener, _)| listener.record_readiness())
+            }
+            EventSource::Client(id) => {
                 let Some(connection) = self.table.get_mut(id) else { return };
-                connection.pipe.ready(event);
+                connection.pipe.record_readiness(event);
                 mark_readable(&mut self.readable, id, connection, &*self.gateway);
-                if connection.pipe.queued() > 0 || connection.has_backpressure() {
+                if connection.pipe.queued_bytes() > 0 || connection.has_backpressure() {
                     mark_unsent(&mut self.unsent, id, connection);
                 }
             }
@@ -223,11 +225,11 @@ impl Clients {
     }
 
     /// How much detail [`Clients::serve`] needs in the status of the node; `None` if `serve` has no work to do.
-    pub(crate) fn needs_status(&self, now: Time) -> Option<Detail> {
+    pub(crate) fn needs_status(&self, now: Time) -> Option<StatusDetail> {
         if self.needs_diagnostics() {
-            return Some(Detail::Diagnostics);
+            return Some(StatusDetail::Diagnostics);
         }
-        self.has_requests_to_serve(now).then_some(Detail::Basic)
+        self.has_requests_to_serve(now).then_some(StatusDetail::Basic)
     }
 
     pub(crate) fn needs_diagnostics(&self) -> bool {
@@ -252,7 +254,7 @@ impl Clients {
         }
     }
 
-    fn finish_logins(&mut self, now: Time, logins: Vec<Login>, inputs: &mut VecDeque<Input>) {
+    fn finish_logins(&mut self, now: Time, logins: Vec<LoginResult>, inputs: &mut VecDeque<Input>) {
         for (id, result) in logins {
             match (self.table.get_mut(id), result) {
                 (Some(Connection { protocol: Protocol::Native(native), caller, .. }), Ok(user)) => {
@@ -283,7 +285,7 @@ impl Clients {
         inputs: &mut VecDeque<Input>,
     ) {
         if connection.is_local() {
-            self.gateway.node_responded(now, connection, response);
+            self.gateway.on_node_response(now, connection, response);
         } else if self.is_intercepted {
             self.intercept(now, connection, Traffic::Response(response), inputs);
         } else {
@@ -294,7 +296,7 @@ impl Clients {
     /// Closes a connection at the node's request. The node is not notified of the closing.
     pub(crate) fn close_for_node(&mut self, now: Time, id: ConnectionId) {
         if id.is_local() {
-            self.gateway.node_closed(now, id);
+            self.gateway.on_node_close(now, id);
         } else {
             self.close(now, id, "the node asked for it", &mut VecDeque::new());
         }
@@ -325,7 +327,7 @@ impl Clients {
 
     /// Whether any response is still waiting to be written to its socket.
     fn has_unsent(&self) -> bool {
-        self.table.iter().any(|(_, connection)| connection.pipe.queued() > 0)
+        self.table.iter().any(|(_, connection)| connection.pipe.queued_bytes() > 0)
     }
 
     pub(crate) fn usage(&self) -> ClientUsage {
@@ -351,7 +353,7 @@ impl Clients {
                 protocol,
                 age: now.since(connection.opened_at),
                 idle: now.since(connection.active_at),
-                unsent_bytes: connection.pipe.queued() + gateway_bytes.get(&id).unwrap_or(&0),
+                unsent_bytes: connection.pipe.queued_bytes() + gateway_bytes.get(&id).unwrap_or(&0),
                 sessions,
             })
         };
@@ -376,7 +378,7 @@ impl Clients {
         let Some(connection) = self.table.remove(id) else { return };
         self.cancel_requests(id, &connection.protocol, inputs);
         let address = connection.address;
-        if connection.is_identified() || connection.is_surplus {
+        if connection.is_identified() || connection.is_over_limit {
             tracing::debug!(connection = id.0, %address, why = reason, "client gone");
         } else if let Some(suppressed) = self.unidentified_log.record(now) {
             tracing::info!(%address, why = reason, suppressed, "a connection that sent no request was closed");

@@ -4,7 +4,7 @@ use iosdb_core::{
     Caller, ConnectionId, Credentials, Input, Principal, SessionId, Time,
     message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
     permissions::Denial,
-    wire::{Encoder, FrameError, FrameReader, SmallPayloads},
+    wire::{Encoder, FrameError, FrameReader, PayloadArena},
 };
 use iosdb_net::{PROGRESS_INTERVAL, Pipe};
 use std::collections::VecDeque;
@@ -23,13 +23,13 @@ pub(super) enum Admission {
     /// member, and an operator can diagnose the overload.
     StatusOnly,
     /// No request passes, because the node is not open yet.
-    Nothing,
+    NotOpen,
     /// No request passes, because the data directory is empty.
     NoData,
 }
 
 #[derive(Default)]
-pub(super) struct Native {
+pub(super) struct NativeState {
     reader: FrameReader<ClientRequest>,
     /// The number of bytes of a rejected request that have yet to arrive. They are discarded.
     bytes_to_skip: usize,
@@ -41,7 +41,7 @@ pub(super) struct Native {
     is_backpressure_reported: bool,
     /// While a request is only partly received: when the upload began, or when the client last got a progress report.
     uploading_since: Option<Time>,
-    /// Rejections that do not come from the node. They wait here until [`Native::respond`] sends them.
+    /// Rejections that do not come from the node. They wait here until [`NativeState::respond`] sends them.
     rejections: Vec<ClientResponse>,
     /// The credentials from the connection's login request, until they are passed to the gateway for verification.
     pub(super) credentials: Option<Box<Credentials>>,
@@ -52,7 +52,7 @@ pub(super) struct Native {
     pub(super) sessions: Vec<SessionId>,
 }
 
-impl Native {
+impl NativeState {
     /// Decodes `bytes`, and appends each complete request to `inputs`.
     #[inline]
     pub(super) fn receive(
@@ -60,7 +60,7 @@ impl Native {
         (connection, caller): (ConnectionId, &mut Caller),
         bytes: &[u8],
         admission: Admission,
-        payloads: &mut SmallPayloads,
+        payloads: &mut PayloadArena,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), FrameError> {
         let (skipped, mut bytes) = bytes.split_at(self.bytes_to_skip.min(bytes.len()));
@@ -87,7 +87,7 @@ impl Native {
             let rejection = match admission {
                 Admission::StatusOnly if !is_status_request(&request) => Rejection::OVERLOADED,
                 Admission::NoData => Rejection::NoData,
-                _ if admission == Admission::Nothing || self.handshakes.is_some() => Rejection::NotReady,
+                _ if admission == Admission::NotOpen || self.handshakes.is_some() => Rejection::NotReady,
                 _ => {
                     self.is_known_to_node = true;
                     self.is_identified |= admission == Admission::All;
@@ -104,7 +104,7 @@ impl Native {
     /// Rejects the partly received request of an unauthenticated caller if its payload has more than `max` bytes.
     /// Returns the rejection, if any.
     pub(super) fn reject_above(&mut self, max: usize, caller: &Caller) -> Result<Option<Rejection>, FrameError> {
-        let Some((request, remaining_bytes)) = self.reader.abandon_above(max)? else { return Ok(None) };
+        let Some((request, remaining_bytes)) = self.reader.abandon_if_larger_than(max)? else { return Ok(None) };
         let rejection = match caller.borrowed().principal() {
             _ if self.handshakes.is_some() => Rejection::NotReady,
             Principal::Rejected => Rejection::Denied(Denial::Credentials),
@@ -137,8 +137,9 @@ impl Native {
     /// Queues the rejections that the last socket read produced. Also tells a client on a slow link that its request is
     /// arriving; otherwise the client would time out and send the request again.
     pub(super) fn respond(&mut self, now: Time, pipe: &mut Pipe) {
-        let mut push =
-            |response| pipe.push(Encoder::default().encode_for_one(&response).expect("the response is short"));
+        let mut push = |response| {
+            pipe.push(Encoder::default().encode_for_one_recipient(&response).expect("the response is short"))
+        };
         std::mem::take(&mut self.rejections).into_iter().for_each(&mut push);
         if self.reader.buffered_bytes() == 0 || !self.is_identified {
             self.uploading_since = None;

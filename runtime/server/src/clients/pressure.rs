@@ -18,29 +18,29 @@ pub(super) struct MemoryPressure {
     next_sample: Time,
     /// The resident memory, in bytes, when the clients' memory was last halved. The allocator does not return the freed
     /// memory to the kernel, so only further growth shows that halving was not enough.
-    halved_at: u64,
+    halved_at_resident_bytes: u64,
 }
 
 impl MemoryPressure {
     /// How many bytes all clients together may keep. `held_bytes` is what they hold now, by the member's own
     /// accounting.
-    pub(super) fn allowance(&mut self, now: Time, held_bytes: usize, limits: &ClientLimits) -> usize {
+    pub(super) fn allowed_bytes(&mut self, now: Time, held_bytes: usize, limits: &ClientLimits) -> usize {
         if held_bytes < HELD_BYTES_MIN || now < self.next_sample {
             return usize::MAX;
         }
         self.next_sample = now + SAMPLE_INTERVAL;
-        self.allowance_at(anonymous_bytes(), held_bytes, limits)
+        self.allowed_bytes_at(anonymous_bytes(), held_bytes, limits)
     }
 
     /// The allowance at a given resident memory. Above seven eighths of the budget, clients get an eighth of their
     /// usual limit, but at least enough for two requests. Within [`HEADROOM_BYTES`] of the budget, their memory is also
     /// halved whenever resident memory has grown by another 1/64 of the budget.
-    fn allowance_at(&mut self, resident_bytes: u64, held_bytes: usize, limits: &ClientLimits) -> usize {
+    fn allowed_bytes_at(&mut self, resident_bytes: u64, held_bytes: usize, limits: &ClientLimits) -> usize {
         let budget = limits.resident_memory;
         let reduced_limit = (limits.memory / 8).max(2 * limits.message_bytes());
-        self.halved_at = self.halved_at.min(resident_bytes);
-        if resident_bytes > (budget - HEADROOM_BYTES.min(budget / 8)).max(self.halved_at + budget / 64) {
-            self.halved_at = resident_bytes;
+        self.halved_at_resident_bytes = self.halved_at_resident_bytes.min(resident_bytes);
+        if resident_bytes > (budget - HEADROOM_BYTES.min(budget / 8)).max(self.halved_at_resident_bytes + budget / 64) {
+            self.halved_at_resident_bytes = resident_bytes;
             return reduced_limit.min(held_bytes / 2);
         }
         if resident_bytes > budget / 8 * 7 { reduced_limit } else { usize::MAX }
@@ -56,7 +56,7 @@ mod tests {
         let limits = ClientLimits { memory: 64 << 20, resident_memory: 640 << 20, ..ClientLimits::default() };
         let mut pressure = MemoryPressure::default();
         let allowances = [560, 561, 617, 627, 628, 100, 617]
-            .map(|resident_mib| pressure.allowance_at(resident_mib << 20, 1000, &limits));
+            .map(|resident_mib| pressure.allowed_bytes_at(resident_mib << 20, 1000, &limits));
         assert_eq!(allowances, [usize::MAX, 8 << 20, 500, 8 << 20, 500, usize::MAX, 500]);
     }
 }

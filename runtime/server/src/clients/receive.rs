@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     gateway::{Gateway, Scope},
-    source::Source,
+    source::EventSource,
 };
 use iosdb_core::{Caller, ConnectionId, Input, Time, wire::FrameError};
 use iosdb_net::{PipeError, ReadBuffer, StreamError, clock::CpuBudget};
@@ -47,7 +47,7 @@ impl Clients {
     pub(crate) fn receive(&mut self, now: Time, poll: &Registry, inputs: &mut VecDeque<Input>) {
         self.accept(now, poll, inputs);
         for _ in 0..DEADLINES_PER_ITERATION {
-            let Some(id) = self.table.due(now) else { break };
+            let Some(id) = self.table.next_due(now) else { break };
             let timeout = self.table.timeout(id, &*self.gateway).filter(|(deadline, _)| *deadline <= now);
             match timeout.filter(|_| !self.gateway.abort_stalled(now, id)) {
                 Some((_, reason)) => self.close(now, id, reason, inputs),
@@ -77,7 +77,7 @@ impl Clients {
             let scope = *scope;
             for (pipe, address) in listener.accept(now) {
                 let accepted = Accepted { pipe, address, scope };
-                match &mut self.for_workers {
+                match &mut self.accepted_for_workers {
                     Some(for_workers) if scope != Scope::Monitoring => for_workers.push(accepted),
                     _ => self.adopt(now, accepted, poll, inputs),
                 }
@@ -92,7 +92,8 @@ impl Clients {
         }
         let Accepted { mut pipe, address, scope } = accepted;
         let id = self.table.next_id();
-        if let Err(error) = limit_unsent(&mut pipe).and_then(|()| pipe.register(poll, Source::Client(id).token())) {
+        if let Err(error) = limit_unsent(&mut pipe).and_then(|()| pipe.register(poll, EventSource::Client(id).token()))
+        {
             if let Some(suppressed) = self.error_log.record(now) {
                 tracing::warn!(%address, %error, suppressed, "a client's connection could not be set up");
             }
@@ -124,8 +125,8 @@ impl Clients {
         }
     }
 
-    /// Makes a surplus connection (one that was accepted beyond the connection limit) an ordinary one, if the table has
-    /// capacity or can evict another connection. Returns whether the connection was promoted.
+    /// Makes an over-limit connection (one that was accepted beyond the connection limit) an ordinary one, if the table
+    /// has capacity or can evict another connection. Returns whether the connection was promoted.
     fn promote(&mut self, now: Time, id: ConnectionId, inputs: &mut VecDeque<Input>) -> bool {
         if let Some((evicted, reason)) = self.table.pick_eviction_to_promote(now, id, &*self.gateway) {
             self.close(now, evicted, reason, inputs);
@@ -171,15 +172,15 @@ impl Clients {
         let connection = self.table.get_mut(id).expect("reading closes no connection");
         match &mut connection.protocol {
             Protocol::Native(native) => native.respond(now, &mut connection.pipe),
-            Protocol::Http { is_paused } => *is_paused = !self.gateway.takes_input(id),
+            Protocol::Http { is_paused } => *is_paused = !self.gateway.accepts_input(id),
             Protocol::Unknown(_) | Protocol::Closing { .. } => {}
         }
         self.unauthenticated.charge(id, connection, &*self.gateway);
         mark_readable(&mut self.readable, id, connection, &*self.gateway);
-        if connection.pipe.queued() > 0 || connection.is_at_eof {
+        if connection.pipe.queued_bytes() > 0 || connection.is_at_eof {
             mark_unsent(&mut self.unsent, id, connection);
         }
-        if !self.is_open && matches!(connection.protocol, Protocol::Native(_)) && connection.pipe.queued() > 0 {
+        if !self.is_open && matches!(connection.protocol, Protocol::Native(_)) && connection.pipe.queued_bytes() > 0 {
             // Closing the connection makes the client try another member at once.
             self.close_gracefully(now, id, "the node is not open yet", inputs);
         } else if connection.is_identified() && !was_identified {
@@ -247,9 +248,9 @@ impl Clients {
         let Self { table, gateway, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
         let gateway = &mut **gateway;
         let connection = table.get_mut(id).expect("the caller has looked up the connection");
-        let admission = match (self.is_open, connection.is_surplus) {
+        let admission = match (self.is_open, connection.is_over_limit) {
             (false, _) if self.lacks_data => Admission::NoData,
-            (false, _) => Admission::Nothing,
+            (false, _) => Admission::NotOpen,
             (true, true) => Admission::StatusOnly,
             (true, false) => Admission::All,
         };
@@ -267,7 +268,7 @@ impl Clients {
         // never reads could avoid its timeout.
         let is_progress = match protocol {
             Protocol::Closing { .. } => false,
-            Protocol::Http { .. } => pipe.queued() == 0,
+            Protocol::Http { .. } => pipe.queued_bytes() == 0,
             _ => true,
         };
         let mut length = 0;

@@ -24,7 +24,7 @@ impl Clients {
         let Some(connection @ Connection { protocol: Protocol::Native(_), .. }) = self.table.get_mut(id) else {
             return;
         };
-        let frame = match self.encoder.encode_for_one(response) {
+        let frame = match self.encoder.encode_for_one_recipient(response) {
             Ok(frame) => frame,
             Err(error) => {
                 if let Some(suppressed) = self.error_log.record(now) {
@@ -50,14 +50,14 @@ impl Clients {
 
     /// Sends as much as the sockets accept. Tells the node about backpressure and closed connections through `inputs`.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        for (id, reason) in self.gateway.take_closed() {
+        for (id, reason) in self.gateway.take_closed_connections() {
             let Some(connection) = self.table.get_mut(id) else { continue };
             while queue_output(&mut *self.gateway, id, connection) {}
             self.close_gracefully(now, id, &reason, inputs);
         }
-        for id in self.gateway.take_unsent() {
+        for id in self.gateway.take_connections_with_output() {
             let Some(connection) = self.table.get_mut(id) else { continue };
-            if connection.pipe.queued() == 0 {
+            if connection.pipe.queued_bytes() == 0 {
                 queue_output(&mut *self.gateway, id, connection);
             }
             mark_unsent(&mut self.unsent, id, connection);
@@ -82,25 +82,25 @@ impl Clients {
         let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
         connection.is_in_send_queue = false;
         loop {
-            let queued = connection.pipe.queued();
+            let queued = connection.pipe.queued_bytes();
             connection.pipe.flush().map_err(|error| error.to_string())?;
-            if connection.pipe.queued() < queued {
+            if connection.pipe.queued_bytes() < queued {
                 connection.active_at = now;
             }
             // The gateway produces more output only when the socket has taken everything.
-            if connection.pipe.queued() > 0 || !queue_output(&mut *self.gateway, id, connection) {
+            if connection.pipe.queued_bytes() > 0 || !queue_output(&mut *self.gateway, id, connection) {
                 break;
             }
         }
         let has_backpressure = connection.has_backpressure();
-        let is_drained = connection.pipe.queued() == 0;
+        let is_drained = connection.pipe.queued_bytes() == 0;
         match &mut connection.protocol {
             Protocol::Native(native) => native.report_backpressure(id, has_backpressure, inputs),
             Protocol::Http { is_paused } => {
-                *is_paused = !self.gateway.takes_input(id);
+                *is_paused = !self.gateway.accepts_input(id);
                 // Normally a read detects that the client has disconnected. While reading is paused, that cannot
                 // happen, and the client's call may never finish. So check for the disconnect here.
-                if *is_paused && connection.pipe.is_read_closed() && self.gateway.has_call(id) {
+                if *is_paused && connection.pipe.is_read_closed() && self.gateway.has_active_call(id) {
                     return Err("closed by the client".to_owned());
                 }
             }
@@ -116,7 +116,7 @@ impl Clients {
         self.unauthenticated.charge(id, connection, &*self.gateway);
         mark_readable(&mut self.readable, id, connection, &*self.gateway);
         if !matches!(connection.protocol, Protocol::Native(_)) {
-            if !connection.has_http_head && self.gateway.is_identified(id) {
+            if !connection.has_http_head && self.gateway.has_identified_protocol(id) {
                 connection.has_http_head = true;
                 self.table.on_identified(id, &*self.gateway).map_err(|error| error.to_string())?;
             }

@@ -5,12 +5,12 @@
 //! native protocol. If there is none, the new connection replaces one from the IP address with the most connections,
 //! provided that this address has more than twice as many as the new connection's address. Until the new connection has
 //! completed its TLS handshake, this second rule evicts only unidentified connections (see *Time*). If no connection
-//! can be replaced, the new connection is *surplus*, and is closed soon. Until then it may request status, health and
-//! metrics; its other requests are rejected as overloaded. So probes and operators get a response under any load.
+//! can be replaced, the new connection is *over-limit*, and is closed soon. Until then it may request status, health
+//! and metrics; its other requests are rejected as overloaded. So probes and operators get a response under any load.
 //!
 //! The `metrics` address ([`Scope::Monitoring`]) gets only a small share of the limit, because untrusted hosts might
-//! reach that address. Connections beyond the share are surplus. Connections to this address are also the first to be
-//! closed when memory is short.
+//! reach that address. Connections beyond the share are over-limit. Connections to this address are also the first to
+//! be closed when memory is short.
 //!
 //! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`]. After
 //! that, a native connection is allowed to be silent for [`ClientLimits::idle`]. An HTTP connection may be silent
@@ -45,8 +45,8 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of surplus connections. When another arrives, the oldest of them is closed.
-pub(crate) const SURPLUS_MAX: usize = 64;
+/// Maximum number of over-limit connections. When another arrives, the oldest of them is closed.
+pub(crate) const OVER_LIMIT_CONNECTIONS_MAX: usize = 64;
 /// The `metrics` address gets an eighth of the connection limit, capped at this number.
 const MONITORING_MAX: usize = 64;
 const MONITORING_DIVISOR: usize = 8;
@@ -55,8 +55,8 @@ const EVICT_AFTER: Nanos = Nanos::secs(1);
 /// Pause between two searches for connections to evict. A search visits the whole table.
 const SEARCH_INTERVAL: Nanos = Nanos::millis(100);
 
-/// How long a new connection may take to send its first request. Also the lifetime of a surplus connection. With TLS
-/// this time is doubled, to allow for the handshake.
+/// How long a new connection may take to send its first request. Also the lifetime of an over-limit connection. With
+/// TLS this time is doubled, to allow for the handshake.
 const IDENTIFY_TIMEOUT: Nanos = Nanos::secs(5);
 /// An HTTP client must read some of its pending output within this time.
 const SEND_TIMEOUT: Nanos = Nanos::secs(30);
@@ -147,16 +147,16 @@ pub(super) fn tenant_of(address: SocketAddr) -> Tenant {
 }
 
 /// Why a connection has to be closed, for the log.
-pub(super) type Reason = &'static str;
+pub(super) type CloseReason = &'static str;
 
 pub(super) struct Table {
     limits: ClientLimits,
     connections: Slab<Connection>,
-    /// The surplus connections, oldest first.
-    surplus: VecDeque<ConnectionId>,
+    /// The over-limit connections, oldest first.
+    over_limit: VecDeque<ConnectionId>,
     /// The number of connections of each IP address.
     by_address: Shares,
-    /// Number of connections at the `metrics` address that are not surplus.
+    /// Number of connections at the `metrics` address that are not over-limit.
     monitoring_count: usize,
     /// The idle connections found by the last search. The one that has been silent longest comes last.
     eviction_candidates: Vec<Reverse<(Time, ConnectionId)>>,
@@ -180,7 +180,7 @@ impl Table {
         Self {
             limits,
             connections: Slab::default(),
-            surplus: VecDeque::new(),
+            over_limit: VecDeque::new(),
             by_address: Shares::default(),
             monitoring_count: 0,
             eviction_candidates: Vec::new(),
@@ -238,7 +238,7 @@ impl Table {
         now: Time,
         accepted: &Accepted,
         gateway: &dyn Gateway,
-    ) -> Option<(ConnectionId, Reason)> {
+    ) -> Option<(ConnectionId, CloseReason)> {
         let scope = accepted.scope;
         if self.has_capacity() && self.is_below_share(scope) {
             return None;
@@ -246,13 +246,18 @@ impl Table {
         self.pick_idle_to_evict(now, scope, gateway)
             .or_else(|| self.pick_from_busiest_host(&accepted.pipe, accepted.address, scope))
             .or_else(|| {
-                let oldest = self.surplus.front().filter(|_| self.surplus.len() == SURPLUS_MAX)?;
+                let oldest = self.over_limit.front().filter(|_| self.over_limit.len() == OVER_LIMIT_CONNECTIONS_MAX)?;
                 Some((*oldest, "it is the oldest connection above the limit"))
             })
     }
 
     /// Picks an idle connection to close, if closing it frees capacity for a connection in `scope`.
-    fn pick_idle_to_evict(&mut self, now: Time, scope: Scope, gateway: &dyn Gateway) -> Option<(ConnectionId, Reason)> {
+    fn pick_idle_to_evict(
+        &mut self,
+        now: Time,
+        scope: Scope,
+        gateway: &dyn Gateway,
+    ) -> Option<(ConnectionId, CloseReason)> {
         if self.has_capacity() || !self.is_below_share(scope) {
             return None;
         }
@@ -272,13 +277,13 @@ impl Table {
         new_pipe: &Pipe,
         address: SocketAddr,
         scope: Scope,
-    ) -> Option<(ConnectionId, Reason)> {
+    ) -> Option<(ConnectionId, CloseReason)> {
         let new_host_count = self.by_address.of(tenant_of(address));
         let (busiest_host, _) =
             self.by_address.largest().filter(|(_, count)| scope == Scope::Full && *count > 2 * (new_host_count + 1))?;
         let of_busiest_host = self
             .iter()
-            .filter(|(_, connection)| !connection.is_surplus && tenant_of(connection.address) == busiest_host);
+            .filter(|(_, connection)| !connection.is_over_limit && tenant_of(connection.address) == busiest_host);
         let replaceable =
             of_busiest_host.filter(|(_, connection)| !new_pipe.is_handshaking() || !connection.is_identified());
         let (id, _) = replaceable.min_by_key(|(_, connection)| connection.active_at)?;
@@ -287,7 +292,7 @@ impl Table {
     }
 
     fn has_capacity(&self) -> bool {
-        self.connections.len() - self.surplus.len() < self.limits.connections
+        self.connections.len() - self.over_limit.len() < self.limits.connections
     }
 
     /// Whether the listeners with this scope have fewer connections than their share of the limit.
@@ -301,7 +306,7 @@ impl Table {
     fn find_longest_idle(&mut self, now: Time, gateway: &dyn Gateway) -> Option<ConnectionId> {
         let is_idle = |id, connection: &Connection| {
             !matches!(connection.protocol, Protocol::Native(_))
-                && !connection.is_surplus
+                && !connection.is_over_limit
                 && connection.active_at + EVICT_AFTER <= now
                 && !gateway.is_busy(id)
         };
@@ -326,9 +331,9 @@ impl Table {
         connection.identify_deadline =
             now + IDENTIFY_TIMEOUT.times(if connection.pipe.tls().is_some() { 2 } else { 1 });
         let is_full = !self.has_capacity();
-        connection.is_surplus = is_full || !self.is_below_share(connection.listener_scope);
-        if connection.is_surplus {
-            self.surplus.push_back(id);
+        connection.is_over_limit = is_full || !self.is_below_share(connection.listener_scope);
+        if connection.is_over_limit {
+            self.over_limit.push_back(id);
         } else {
             self.monitoring_count += usize::from(connection.listener_scope == Scope::Monitoring);
         }
@@ -351,39 +356,39 @@ impl Table {
         now: Time,
         id: ConnectionId,
         gateway: &dyn Gateway,
-    ) -> Option<(ConnectionId, Reason)> {
-        let surplus = self
-            .get(id)
-            .filter(|connection| connection.is_surplus && !matches!(connection.protocol, Protocol::Closing { .. }))?;
-        self.pick_idle_to_evict(now, surplus.listener_scope, gateway).or_else(|| {
-            let surplus =
+    ) -> Option<(ConnectionId, CloseReason)> {
+        let over_limit = self.get(id).filter(|connection| {
+            connection.is_over_limit && !matches!(connection.protocol, Protocol::Closing { .. })
+        })?;
+        self.pick_idle_to_evict(now, over_limit.listener_scope, gateway).or_else(|| {
+            let over_limit =
                 self.get(id).filter(|connection| !self.has_capacity() && !connection.pipe.is_handshaking())?;
-            self.pick_from_busiest_host(&surplus.pipe, surplus.address, surplus.listener_scope)
+            self.pick_from_busiest_host(&over_limit.pipe, over_limit.address, over_limit.listener_scope)
         })
     }
 
-    /// Makes a surplus connection an ordinary one if the table has capacity now. Returns whether it was promoted.
+    /// Makes an over-limit connection an ordinary one if the table has capacity now. Returns whether it was promoted.
     pub(super) fn promote(&mut self, id: ConnectionId) -> bool {
-        let may_promote = !self.surplus.is_empty()
+        let may_promote = !self.over_limit.is_empty()
             && self.has_capacity()
             && self.get(id).is_some_and(|connection| self.is_below_share(connection.listener_scope));
-        let Some(connection) = self.get_mut(id).filter(|connection| may_promote && connection.is_surplus) else {
+        let Some(connection) = self.get_mut(id).filter(|connection| may_promote && connection.is_over_limit) else {
             return false;
         };
-        connection.is_surplus = false;
+        connection.is_over_limit = false;
         self.monitoring_count += usize::from(connection.listener_scope == Scope::Monitoring);
-        self.surplus.retain(|other| *other != id);
+        self.over_limit.retain(|other| *other != id);
         true
     }
 
     pub(super) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         let connection = self.connections.remove(id.0)?;
         self.by_address.subtract(tenant_of(connection.address), 1);
-        self.memory -= connection.charged_bytes.0;
-        self.unidentified_memory -= connection.charged_bytes.1;
+        self.memory -= connection.charged_bytes;
+        self.unidentified_memory -= connection.charged_unidentified_bytes;
         self.deadlines.set(id, None);
-        if connection.is_surplus {
-            self.surplus.retain(|other| *other != id);
+        if connection.is_over_limit {
+            self.over_limit.retain(|other| *other != id);
         } else {
             self.monitoring_count -= usize::from(connection.listener_scope == Scope::Monitoring);
         }
@@ -410,7 +415,7 @@ impl Table {
     }
 
     /// When a connection times out if nothing happens, and the reason to log then.
-    pub(super) fn timeout(&self, id: ConnectionId, gateway: &dyn Gateway) -> Option<(Time, Reason)> {
+    pub(super) fn timeout(&self, id: ConnectionId, gateway: &dyn Gateway) -> Option<(Time, CloseReason)> {
         let connection = self.get(id)?;
         let idle_limit = self.limits.idle;
         let after = |timeout, reason| Some((connection.active_at + timeout, reason));
@@ -420,7 +425,7 @@ impl Table {
             }
             Protocol::Native(_) if idle_limit == Nanos::ZERO => None,
             Protocol::Native(_) => after(idle_limit, "it was idle for too long"),
-            _ if connection.pipe.queued() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
+            _ if connection.pipe.queued_bytes() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
             Protocol::Closing { .. } => after(CLOSE_TIMEOUT, "its last response has been sent"),
             _ => gateway.deadline_of(id).map(|deadline| (deadline, "its request took too long")),
         }
@@ -432,27 +437,29 @@ impl Table {
     }
 
     /// A connection whose deadline has passed. Calls keep returning it until it is rescheduled or removed.
-    pub(super) fn due(&self, now: Time) -> Option<ConnectionId> {
-        self.deadlines.due(now)
+    pub(super) fn next_due(&self, now: Time) -> Option<ConnectionId> {
+        self.deadlines.next_due(now)
     }
 
     // ---- Memory.
 
     /// Checks that the send queue of a native connection has capacity for a response of `length` bytes.
-    pub(super) fn check_queue_capacity(connection: &Connection, length: usize) -> Result<(), Reason> {
-        let queued = connection.pipe.queued();
+    pub(super) fn check_queue_capacity(connection: &Connection, length: usize) -> Result<(), CloseReason> {
+        let queued = connection.pipe.queued_bytes();
         if queued > 0 && queued + length > QUEUE_MAX { Err("it does not read its responses") } else { Ok(()) }
     }
 
     /// Records the bytes that a connection holds now. On an error, the caller must close the connection.
-    pub(super) fn charge(&mut self, id: ConnectionId) -> Result<(), Reason> {
+    pub(super) fn charge(&mut self, id: ConnectionId) -> Result<(), CloseReason> {
         let Some(connection) = self.connections.get_mut(id.0) else { return Ok(()) };
         let bytes = connection.memory();
         let unidentified = if connection.is_identified() { 0 } else { bytes };
-        let previous = std::mem::replace(&mut connection.charged_bytes, (bytes, unidentified));
-        self.memory = self.memory - previous.0 + bytes;
-        self.unidentified_memory = self.unidentified_memory - previous.1 + unidentified;
-        if unidentified > previous.1 && self.unidentified_memory > self.limits.memory / UNIDENTIFIED_DIVISOR {
+        let previous_bytes = std::mem::replace(&mut connection.charged_bytes, bytes);
+        let previous_unidentified = std::mem::replace(&mut connection.charged_unidentified_bytes, unidentified);
+        self.memory = self.memory - previous_bytes + bytes;
+        self.unidentified_memory = self.unidentified_memory - previous_unidentified + unidentified;
+        if unidentified > previous_unidentified && self.unidentified_memory > self.limits.memory / UNIDENTIFIED_DIVISOR
+        {
             return Err("connections without a complete request hold too much memory together");
         }
         Ok(())
@@ -461,7 +468,8 @@ impl Table {
     /// Enforces the memory budget: aborts streams, and returns the connections that must be closed.
     pub(super) fn evictions_for_memory(&mut self, now: Time, gateway: &mut dyn Gateway) -> Vec<ConnectionId> {
         let used = self.memory + gateway.memory();
-        let mut excess = used.saturating_sub(self.memory_max().min(self.pressure.allowance(now, used, &self.limits)));
+        let mut excess =
+            used.saturating_sub(self.memory_max().min(self.pressure.allowed_bytes(now, used, &self.limits)));
         if excess == 0 {
             return Vec::new();
         }
@@ -469,7 +477,7 @@ impl Table {
         let holders = self.iter().map(|(id, connection)| {
             (
                 connection.listener_scope == Scope::Monitoring,
-                connection.charged_bytes.0 + gateway_bytes.get(&id).unwrap_or(&0),
+                connection.charged_bytes + gateway_bytes.get(&id).unwrap_or(&0),
                 id,
             )
         });
@@ -481,7 +489,7 @@ impl Table {
             // Free at most half of the connection's memory at a time, because another connection may then be the
             // largest.
             let half = bytes.div_ceil(2);
-            let freed = if is_monitoring { None } else { gateway.shed(id, excess.min(half), half) };
+            let freed = if is_monitoring { None } else { gateway.shed_memory(id, excess.min(half), half) };
             excess = excess.saturating_sub(freed.unwrap_or(bytes));
             match freed {
                 Some(freed) if freed < bytes => holders.push((false, bytes - freed, id)),

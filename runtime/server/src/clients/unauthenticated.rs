@@ -8,7 +8,7 @@
 
 use super::{
     connection::{Connection, Protocol},
-    native::Native,
+    native::NativeState,
 };
 use crate::gateway::{Gateway, Scope};
 use iosdb_core::{Caller, ConnectionId, Nanos, Time, fair::FairQueue, message::Rejection, wire::FrameError};
@@ -40,7 +40,7 @@ pub(super) struct UnauthenticatedClients {
     /// The connections that wait to be read. The queue serves the IP addresses round-robin.
     pub(super) readable: FairQueue<ConnectionId>,
     /// The bytes of each connection that holds any. `by_size` has the same pairs, and `total` their sum.
-    held: BTreeMap<ConnectionId, usize>,
+    held_bytes: BTreeMap<ConnectionId, usize>,
     by_size: BTreeSet<(usize, ConnectionId)>,
     total: usize,
     rejection_log: LogLimiter,
@@ -63,7 +63,12 @@ impl UnauthenticatedClients {
     }
 
     /// Rejects the partly received native request if its payload exceeds [`PAYLOAD_BYTES_MAX`].
-    pub(super) fn check_length(&mut self, now: Time, native: &mut Native, caller: &Caller) -> Result<(), FrameError> {
+    pub(super) fn check_length(
+        &mut self,
+        now: Time,
+        native: &mut NativeState,
+        caller: &Caller,
+    ) -> Result<(), FrameError> {
         if let Some(Rejection::Denied(denial)) = native.reject_above(PAYLOAD_BYTES_MAX, caller)?
             && let Some(suppressed) = self.rejection_log.record(now)
         {
@@ -80,7 +85,7 @@ impl UnauthenticatedClients {
             && let bytes @ 1.. =
                 connection.memory() + connection.handshake_bytes + gateway.memory_of_unauthenticated(id)
         {
-            self.held.insert(id, bytes);
+            self.held_bytes.insert(id, bytes);
             self.by_size.insert((bytes, id));
             self.total += bytes;
         }
@@ -88,7 +93,7 @@ impl UnauthenticatedClients {
 
     #[inline]
     pub(super) fn release(&mut self, id: ConnectionId) {
-        if let Some(bytes) = self.held.remove(&id) {
+        if let Some(bytes) = self.held_bytes.remove(&id) {
             self.by_size.remove(&(bytes, id));
             self.total -= bytes;
         }

@@ -17,7 +17,7 @@
 use super::{Clients, connection::Accepted};
 use crate::{
     seam::{ClientUsage, ConnectionStatus, Diagnostics, MemberStatus, NodeStatus},
-    source::Source,
+    source::EventSource,
 };
 use iosdb_core::{
     ConnectionId, Input, Nanos, Time,
@@ -94,7 +94,7 @@ impl SharedState {
 }
 
 /// The event loop's end of one worker.
-struct Handle {
+struct WorkerHandle {
     shared: Arc<SharedState>,
     thread: Option<JoinHandle<()>>,
     /// The commands for the worker that were collected in this loop iteration.
@@ -105,7 +105,7 @@ struct Handle {
     connections: u64,
 }
 
-impl Handle {
+impl WorkerHandle {
     /// Stops the member if the worker has panicked.
     fn resume_panic(thread: &mut Option<JoinHandle<()>>) {
         if let Some(Err(panic)) = thread.take_if(|thread| thread.is_finished()).map(JoinHandle::join) {
@@ -116,7 +116,7 @@ impl Handle {
 
 /// All workers of a member. There may be none.
 pub(crate) struct Workers {
-    handles: Vec<Handle>,
+    handles: Vec<WorkerHandle>,
     /// The latest member status. The event loop publishes it before it passes on responses, so the status is never
     /// older than a response that a worker sees.
     status: Arc<Mutex<MemberStatus>>,
@@ -140,7 +140,7 @@ impl Workers {
             let mailbox =
                 Mailbox { commands, response_bytes: 0, inputs, input_bytes: 0, needs_diagnostics: false, usage };
             let mailbox = Mutex::new(mailbox);
-            let own_waker = Waker::new(poll.registry(), Source::Waker.token())?;
+            let own_waker = Waker::new(poll.registry(), EventSource::Waker.token())?;
             let shared = Arc::new(SharedState { mailbox, changed: Condvar::new(), waker: Arc::new(own_waker) });
             let worker_shared = shared.clone();
             let status = workers.status.clone();
@@ -155,7 +155,7 @@ impl Workers {
                 Worker { tag, clients, poll, clock, shared, status, event_loop, inputs, awaits_diagnostics: false }
                     .run();
             })?;
-            workers.handles.push(Handle {
+            workers.handles.push(WorkerHandle {
                 shared,
                 thread: Some(thread),
                 commands: Vec::new(),
@@ -198,7 +198,7 @@ impl Workers {
     }
 
     /// The worker that owns a connection, and the worker-local connection id.
-    fn owner_of(&mut self, ConnectionId(id): ConnectionId) -> (&mut Handle, ConnectionId) {
+    fn owner_of(&mut self, ConnectionId(id): ConnectionId) -> (&mut WorkerHandle, ConnectionId) {
         (&mut self.handles[((id & WORKER_MASK) >> WORKER_SHIFT) as usize - 1], ConnectionId(id & !WORKER_MASK))
     }
 
@@ -206,7 +206,7 @@ impl Workers {
     pub(crate) fn receive(&mut self, inputs: &mut VecDeque<Input>) -> bool {
         let mut needs_diagnostics = false;
         for handle in &mut self.handles {
-            Handle::resume_panic(&mut handle.thread);
+            WorkerHandle::resume_panic(&mut handle.thread);
             let mailbox = &mut *lock(&handle.shared.mailbox);
             for input in mailbox.inputs.drain(..) {
                 super::queue_input(inputs, input);
@@ -235,11 +235,11 @@ impl Workers {
     pub(crate) fn flush(&mut self, status: MemberStatus) {
         *lock(&self.status) = status;
         self.post_commands();
-        for Handle { shared, thread, .. } in &mut self.handles {
+        for WorkerHandle { shared, thread, .. } in &mut self.handles {
             let mut mailbox = lock(&shared.mailbox);
             while mailbox.response_bytes >= MAILBOX_BYTES_MAX && thread.is_some() {
                 mailbox = shared.wait(mailbox);
-                Handle::resume_panic(thread);
+                WorkerHandle::resume_panic(thread);
             }
         }
     }
@@ -299,13 +299,22 @@ struct Worker {
     awaits_diagnostics: bool,
 }
 
+/// The commands that a worker takes from its mailbox in one iteration.
+struct CommandBatch {
+    commands: Vec<WorkerCommand>,
+    /// The total payload size of the responses in `commands`.
+    response_bytes: usize,
+    /// Whether the mailbox has capacity for more inputs.
+    may_read: bool,
+}
+
 impl Worker {
     fn run(mut self) {
         let mut events = Events::with_capacity(super::EVENTS_PER_POLL);
         let mut metrics_due = None::<Time>;
         self.clients.open();
         loop {
-            let (commands, response_bytes, may_read) = self.take_commands();
+            let CommandBatch { commands, response_bytes, may_read } = self.take_commands();
             let now = self.clock.now();
             let is_stopping = commands.last().is_some_and(|command| matches!(command, WorkerCommand::Stop));
             let diagnostics = self.execute_commands(now, commands);
@@ -335,14 +344,17 @@ impl Worker {
         }
     }
 
-    /// Takes the commands from the mailbox. Also returns the total payload size of the responses in these commands,
-    /// and whether the mailbox has capacity for more inputs.
-    fn take_commands(&self) -> (Vec<WorkerCommand>, usize, bool) {
+    /// Takes the commands from the mailbox.
+    fn take_commands(&self) -> CommandBatch {
         let mut mailbox = lock(&self.shared.mailbox);
         if mailbox.input_bytes >= MAILBOX_BYTES_MAX && mailbox.commands.is_empty() {
             mailbox = self.shared.wait(mailbox);
         }
-        (mem::take(&mut mailbox.commands), mailbox.response_bytes, mailbox.input_bytes < MAILBOX_BYTES_MAX)
+        CommandBatch {
+            commands: mem::take(&mut mailbox.commands),
+            response_bytes: mailbox.response_bytes,
+            may_read: mailbox.input_bytes < MAILBOX_BYTES_MAX,
+        }
     }
 
     fn execute_commands(&mut self, now: Time, commands: Vec<WorkerCommand>) -> Option<Box<Diagnostics>> {

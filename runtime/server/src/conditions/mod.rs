@@ -7,7 +7,7 @@
 
 mod monitor;
 
-pub(crate) use monitor::Monitor;
+pub(crate) use monitor::ConditionMonitor;
 
 use iosdb_core::{
     Nanos, NodeId,
@@ -162,7 +162,7 @@ fn out_of_resources(report: &Report) -> Option<String> {
 }
 
 fn not_durable(report: &Report) -> Option<String> {
-    describe_if(!report.host.durable, "it skips fsync, so a power loss destroys writes that it has acknowledged")
+    describe_if(!report.host.is_durable, "it skips fsync, so a power loss destroys writes that it has acknowledged")
 }
 
 fn root_on_loopback(report: &Report) -> Option<String> {
@@ -199,7 +199,7 @@ fn disk_nearly_full(report: &Report) -> Option<String> {
 
 fn backup_overdue(report: &Report) -> Option<String> {
     let backup = report.usage.backup?;
-    let now = report.status.time_of_day;
+    let now = report.status.wall_clock_time;
     // A member that is still catching up may not have applied the entries that record later backups.
     (report.lag? <= LAG_MAX && now > backup.overdue_at?).then(|| match backup.time.is_known() {
         true => format!("a backup is overdue: the last one has the state as of {}", backup.time),
@@ -283,7 +283,7 @@ fn no_leader(Report { status, .. }: &Report) -> Option<String> {
 
 fn repairing(Report { status, .. }: &Report) -> Option<String> {
     describe_if(
-        status.log_incomplete || status.unknown > 0,
+        status.log_incomplete || status.unreadable_entries > 0,
         "its disk lost records, which only other members can repair",
     )
 }
@@ -325,7 +325,7 @@ fn address_changed(report: &Report) -> Option<String> {
 }
 
 fn listens_on_loopback(report: &Report) -> Option<String> {
-    let address = report.host.loopback.as_ref()?;
+    let address = report.host.loopback_peer_address.as_ref()?;
     Some(format!("it listens for other members on {address}, a loopback address that their machines cannot reach"))
 }
 
@@ -342,7 +342,7 @@ fn is_nearly_full(utilization: &Utilization) -> bool {
 }
 
 fn log_amounts(report: &Report) -> [(Utilization, &str); 2] {
-    [(report.kept, "batches"), (report.kept_bytes, "bytes")]
+    [(report.log_entries, "batches"), (report.log_bytes, "bytes")]
 }
 
 fn log_full(report: &Report) -> Option<String> {
@@ -409,7 +409,7 @@ fn alarm(report: &Report) -> Option<String> {
 }
 
 fn overloaded(report: &Report) -> Option<String> {
-    match describe_first_matching(&[(report.queued, "requests")], is_nearly_full) {
+    match describe_first_matching(&[(report.queued_commands, "requests")], is_nearly_full) {
         Some(amount) => Some(format!("it is overloaded: {amount} are queued")),
         None => {
             describe_if(report.host.rejections.requests > 0, "it has refused requests as overloaded in the last minute")
@@ -443,7 +443,7 @@ fn memory_nearly_full(report: &Report) -> Option<String> {
 }
 
 fn file_limit_low(report: &Report) -> Option<String> {
-    let files @ Utilization { used, limit } = report.host.files;
+    let files @ Utilization { used, limit } = report.host.file_descriptors;
     files.exceeds(100).then(|| format!("it may open {limit} files, but `clients_max` connections need {used}"))
 }
 

@@ -21,7 +21,7 @@ pub(super) const STARTUP_CONDITIONS: [&str; 6] =
     [REFUSED.name, BOOTSTRAPPING.name, LEARNER.name, NO_LEADER.name, BEHIND.name, PEER_UNREACHABLE.name];
 const STARTUP_CHECKS: u64 = 60;
 
-pub(crate) struct Monitor {
+pub(crate) struct ConditionMonitor {
     next_check: Time,
     /// The state of each condition, in the order of [`ALL`].
     states: Vec<ConditionState>,
@@ -39,7 +39,7 @@ struct ConditionState {
     limiter: LogLimiter,
 }
 
-impl Monitor {
+impl ConditionMonitor {
     pub(crate) fn new() -> Self {
         let state =
             |_| ConditionState { consecutive_checks: 0, is_logged: false, limiter: LogLimiter::with_burst(LOG_BURST) };
@@ -47,14 +47,14 @@ impl Monitor {
         Self { next_check: Time::ZERO, states: ALL.iter().map(state).collect(), rejections, commit_wait_start: None }
     }
 
-    /// When [`Monitor::check`] is due.
+    /// When [`ConditionMonitor::check`] is due.
     pub(crate) fn deadline(&self) -> Time {
         self.next_check
     }
 
     /// Makes a check due at once. That check logs `condition` without waiting for a second check to confirm it. Call
     /// this when the condition has made the member reject a request.
-    pub(crate) fn log_promptly(&mut self, condition: &Condition) {
+    pub(crate) fn check_immediately(&mut self, condition: &Condition) {
         let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
         if let Some((_, state)) = found.filter(|(_, state)| state.consecutive_checks < 2) {
             state.consecutive_checks = 1;
@@ -92,7 +92,7 @@ impl Monitor {
 
     /// Each condition, with how long it has held. The duration is `None` unless the condition has held for longer than
     /// it would during a normal startup or election.
-    pub(crate) fn confirmed(&self) -> impl Iterator<Item = (&'static Condition, Option<Nanos>)> {
+    pub(crate) fn confirmed_conditions(&self) -> impl Iterator<Item = (&'static Condition, Option<Nanos>)> {
         let checks_min = |condition: &Condition| if STARTUP_CONDITIONS.contains(&condition.name) { 5 } else { 2 };
         ALL.iter().zip(&self.states).map(move |(condition, state)| {
             let checks = Some(state.consecutive_checks).filter(|checks| *checks >= checks_min(condition));
@@ -135,6 +135,6 @@ fn has_pending_writes(report: &Report) -> bool {
     let status = &report.status;
     // Only the leader's uncommitted entries count: a follower may keep an entry of an earlier view while the cluster is
     // idle.
-    let has_proposals = status.leader == Some(status.node) && status.last > status.commit_index;
-    has_proposals || report.queued.used > 0 || report.lag.is_some_and(|lag| lag > 0)
+    let has_proposals = status.leader == Some(status.node) && status.last_index > status.commit_index;
+    has_proposals || report.queued_commands.used > 0 || report.lag.is_some_and(|lag| lag > 0)
 }

@@ -4,7 +4,7 @@
 //! file system is mounted there. A process that used paths would then write into the wrong directory. The handle always
 //! leads to the locked directory, even if that directory is moved. Once the directory is deleted, operations fail.
 
-use super::{DirectoryError, GuardedPath, Owner, retry_on_shortage, unusable};
+use super::{DirectoryError, GuardedPath, Owner, retry_on_shortage, unusable_error};
 use iosdb_core::FileId;
 use rustix::fs::{AtFlags, Mode, OFlags, Stat};
 use std::{
@@ -90,7 +90,7 @@ impl DirectoryHandle {
         name: &str,
         action: impl Fn(GuardedPath) -> io::Result<T>,
     ) -> Result<T, DirectoryError> {
-        retry_on_shortage(|| action(self.locate(name)?)).map_err(unusable(&self.path.join(name), operation))
+        retry_on_shortage(|| action(self.locate(name)?)).map_err(unusable_error(&self.path.join(name), operation))
     }
 
     /// Opens the subdirectory `name`. Returns `None` if it does not exist.
@@ -108,7 +108,7 @@ impl DirectoryHandle {
     /// because an earlier process may have exited before its sync.
     pub(super) fn create_child(&self, name: &str) -> Result<Self, DirectoryError> {
         let created = self.with_entry("make", name, |path| path.create_directory(Mode::RWXU));
-        let not_found_error = || unusable(&self.path.join(name), "open")(io::ErrorKind::NotFound.into());
+        let not_found_error = || unusable_error(&self.path.join(name), "open")(io::ErrorKind::NotFound.into());
         let child = self.child(name)?.ok_or_else(|| created.err().unwrap_or_else(not_found_error))?;
         self.sync().map(|()| child)
     }
@@ -128,7 +128,7 @@ impl DirectoryHandle {
             Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput) => {
                 Ok(())
             }
-            result => result.map_err(unusable(&self.path, "sync")),
+            result => result.map_err(unusable_error(&self.path, "sync")),
         }
     }
 

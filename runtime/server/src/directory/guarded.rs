@@ -47,7 +47,7 @@ pub struct GuardedPath {
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum EntryKind {
     File,
     Directory(Mode),
 }
@@ -144,7 +144,7 @@ impl GuardedPath {
             return self.open_unchecked(flags);
         }
         if flags.contains(OFlags::CREATE) {
-            match self.create(Kind::File) {
+            match self.create(EntryKind::File) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists && !flags.contains(OFlags::EXCL) => {}
                 result => result?,
             }
@@ -202,12 +202,12 @@ impl GuardedPath {
 
     /// Creates a directory. If root creates it, it is transferred to the owner of its parent. Fails if the name exists.
     pub(super) fn create_directory(&self, mode: Mode) -> io::Result<()> {
-        self.create(Kind::Directory(mode))
+        self.create(EntryKind::Directory(mode))
     }
 
     /// Root creates the entry under a temporary name, changes its owner, and only then renames it. So a crash leaves no
     /// entry under the final name that belongs to root and would block the owner.
-    fn create(&self, kind: Kind) -> io::Result<()> {
+    fn create(&self, kind: EntryKind) -> io::Result<()> {
         if self.owner.is_none() {
             return self.create_in_place(kind);
         }
@@ -227,8 +227,8 @@ impl GuardedPath {
         }
     }
 
-    fn create_in_place(&self, kind: Kind) -> io::Result<()> {
-        let Kind::Directory(mode) = kind else {
+    fn create_in_place(&self, kind: EntryKind) -> io::Result<()> {
+        let EntryKind::Directory(mode) = kind else {
             let file = self.open_unchecked(OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
             return self.owner.map_or(Ok(()), |owner| self.change_owner(&file, owner));
         };

@@ -4,7 +4,7 @@
 
 use super::{
     DirectoryError, DirectoryHandle, GuardedPath, IDENTITY, LOCK, LOG, SNAPSHOTS, lock_file, parse_file_name,
-    retry_on_shortage, unusable,
+    retry_on_shortage, unusable_error,
 };
 use iosdb_core::{journal::identity_of, lifecycle::Metadata};
 use rustix::fs::{FlockOperation, Mode, OFlags};
@@ -28,7 +28,7 @@ const ETCD_DATABASE: &str = "db";
 
 /// What a data directory holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Found {
+pub enum DirectoryState {
     Nothing,
     /// The files of a member. They may be corrupted.
     Disk,
@@ -51,7 +51,7 @@ impl MemberDirectory {
     pub(super) fn find(data: &Path) -> Result<Option<Self>, DirectoryError> {
         let top = match retry_on_shortage(|| DirectoryHandle::open(data)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(unusable(data, "read data directory"))?,
+            opened => opened.map_err(unusable_error(data, "read data directory"))?,
         };
         // Detect the layout of earlier versions. Another program that shares the directory may use the same names, so
         // only a valid identity or the files of a journal count.
@@ -80,29 +80,31 @@ impl MemberDirectory {
             let mode = Mode::from_raw_mode(if directory == path { 0o700 } else { 0o777 });
             let created = retry_on_shortage(|| GuardedPath::new(directory)?.create_directory(mode));
             if !directory.is_dir() {
-                created.map_err(unusable(directory, "make"))?;
+                created.map_err(unusable_error(directory, "make"))?;
             }
             // Sync the parent even if the directory existed, because an earlier process may have exited before this
             // sync. A parent without read permission cannot be opened, and is skipped.
             retry_on_shortage(|| DirectoryHandle::open(&Path::new(".").join(parent)))
                 .map_or(Ok(()), |parent| parent.sync())?;
         }
-        let directory_handle =
-            retry_on_shortage(|| DirectoryHandle::open(data)).map_err(unusable(data, "open"))?.create_child(MEMBER)?;
+        let directory_handle = retry_on_shortage(|| DirectoryHandle::open(data))
+            .map_err(unusable_error(data, "open"))?
+            .create_child(MEMBER)?;
         Self { data: data.to_owned(), directory_handle, lock: None }.lock(super::LOCK_TIMEOUT)
     }
 
     /// Writes files into the directory at `path` in the data directory, beside `member/`. Each is replaced atomically.
-    pub fn write_beside(&self, path: &[&str], files: &[(&str, &str)]) -> Result<(), DirectoryError> {
-        let top = retry_on_shortage(|| DirectoryHandle::open(&self.data)).map_err(unusable(&self.data, "open"))?;
+    pub fn write_beside_member(&self, path: &[&str], files: &[(&str, &str)]) -> Result<(), DirectoryError> {
+        let top =
+            retry_on_shortage(|| DirectoryHandle::open(&self.data)).map_err(unusable_error(&self.data, "open"))?;
         let directory_handle =
             path.iter().try_fold(top, |directory_handle, name| directory_handle.create_child(name))?;
         files.iter().try_for_each(|(name, content)| directory_handle.replace(name, content.as_bytes()))
     }
 
-    pub fn contents(&self) -> Result<Found, DirectoryError> {
+    pub fn contents(&self) -> Result<DirectoryState, DirectoryError> {
         if self.directory_handle.contains(COMMITTED)? {
-            return Ok(Found::Disk);
+            return Ok(DirectoryState::Disk);
         }
         let has_disk = match self.disk()? {
             Some(disk) => disk.contains(IDENTITY)? || disk.contains(super::metadata::COPIES[0])? || has_journal(&disk)?,
@@ -111,17 +113,17 @@ impl MemberDirectory {
         // A restored backup replaces the files of etcd, whose WAL is moved away last. So a backup takes precedence over
         // a remaining WAL.
         let other = if self.has_etcd_database()? {
-            Found::Etcd
+            DirectoryState::Etcd
         } else if self.directory_handle.contains(BACKUP)? {
-            Found::Backup
+            DirectoryState::Backup
         } else if !self.directory_handle.names_in(ETCD_WAL)?.is_empty() {
-            Found::Etcd
+            DirectoryState::Etcd
         } else {
-            Found::Nothing
+            DirectoryState::Nothing
         };
         match (has_disk, other) {
             (false, found) => Ok(found),
-            (true, Found::Nothing) => Ok(Found::Disk),
+            (true, DirectoryState::Nothing) => Ok(DirectoryState::Disk),
             (true, _) => Err(DirectoryError::Mixed(self.directory_handle.path.clone())),
         }
     }

@@ -26,7 +26,7 @@ mod tests;
 
 pub(crate) use directory_handle::DirectoryHandle;
 pub use guarded::GuardedPath;
-pub use member::{Found, MemberDirectory};
+pub use member::{DirectoryState, MemberDirectory};
 pub(crate) use metadata::MetadataWriter;
 pub use owner::Owner;
 
@@ -86,7 +86,10 @@ pub enum DirectoryError {
     OfEtcd(PathBuf),
     #[error("{0} holds the data of Ios in `ios`, and beside it that of etcd or a backup. Move one of them away")]
     Mixed(PathBuf),
-    #[error("data directory {0} has the layout of an earlier version of Ios. {advice}", advice = migration_instructions(.0))]
+    #[error(
+        "data directory {0} has the layout of an earlier version of Ios. {advice}",
+        advice = migration_instructions(.0)
+    )]
     OldLayout(PathBuf),
     #[error(
         "data directory {path} is in use by another process{}, and two processes on one directory would corrupt it. \
@@ -155,8 +158,8 @@ impl Directory {
     }
 
     /// Determines what the data directory holds. This takes no lock, so the member may be running.
-    pub fn inspect(data: &Path) -> Result<Found, DirectoryError> {
-        MemberDirectory::find(data)?.map_or(Ok(Found::Nothing), |member| member.contents())
+    pub fn inspect(data: &Path) -> Result<DirectoryState, DirectoryError> {
+        MemberDirectory::find(data)?.map_or(Ok(DirectoryState::Nothing), |member| member.contents())
     }
 
     /// Opens and locks the disk in `data`.
@@ -276,7 +279,7 @@ impl Directory {
 
     /// Whether the path does not exist, or holds no data.
     pub fn is_blank(data: &Path) -> Result<bool, DirectoryError> {
-        Ok(Self::inspect(data)? == Found::Nothing)
+        Ok(Self::inspect(data)? == DirectoryState::Nothing)
     }
 
     /// Locks the directory regardless of its contents. Fails at once if another process uses it.
@@ -313,8 +316,8 @@ fn find_with_disk(data: &Path) -> Result<MemberDirectory, DirectoryError> {
     let path = data.to_owned();
     let member = MemberDirectory::find(data)?;
     match (member.as_ref().map(MemberDirectory::contents).transpose()?, member) {
-        (Some(Found::Disk), Some(member)) => Ok(member),
-        (Some(Found::Backup | Found::Etcd), _) => Err(DirectoryError::OfEtcd(path)),
+        (Some(DirectoryState::Disk), Some(member)) => Ok(member),
+        (Some(DirectoryState::Backup | DirectoryState::Etcd), _) => Err(DirectoryError::OfEtcd(path)),
         _ if data.exists() => Err(DirectoryError::Blank(path)),
         _ => Err(DirectoryError::Missing(path)),
     }
@@ -356,7 +359,7 @@ fn lock_file(path: &Path, mut lock: &File, mode: FlockOperation, timeout: Durati
                 remaining = remaining.saturating_sub(LOCK_POLL_INTERVAL);
             }
             Err(Errno::WOULDBLOCK) => break,
-            result => return result.map_err(|error| unusable(path, "lock")(error.into())),
+            result => return result.map_err(|error| unusable_error(path, "lock")(error.into())),
         }
     }
     let mut text = String::new();
@@ -365,7 +368,7 @@ fn lock_file(path: &Path, mut lock: &File, mode: FlockOperation, timeout: Durati
 }
 
 /// Returns a function that turns an I/O error of `operation` on `path` into [`DirectoryError::Unusable`].
-fn unusable(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> DirectoryError {
+fn unusable_error(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> DirectoryError {
     let path = path.to_owned();
     move |error| DirectoryError::Unusable { path, operation, error }
 }

@@ -4,7 +4,7 @@
 //! because the quota and the length of the history of the whole cluster depend on this value, and they must not shrink
 //! when another program temporarily fills one disk.
 
-use super::{Directory, DirectoryError, SPACE, unusable};
+use super::{Directory, DirectoryError, SPACE, unusable_error};
 use iosdb_core::ReadDisk;
 use std::io;
 
@@ -13,11 +13,12 @@ impl Directory {
     /// size.
     pub fn measure_space(&mut self) -> Result<Option<u64>, DirectoryError> {
         let stats = rustix::fs::fstatvfs(self.directory_handle.handle()).map_err(io::Error::from);
-        let stats = stats.map_err(unusable(&self.directory_handle.path, "measure"))?;
+        let stats = stats.map_err(unusable_error(&self.directory_handle.path, "measure"))?;
         if stats.f_blocks == 0 {
             return Ok(None);
         }
-        let files = self.files().map_err(io::Error::other).map_err(unusable(&self.directory_handle.path, "list"))?;
+        let files =
+            self.files().map_err(io::Error::other).map_err(unusable_error(&self.directory_handle.path, "list"))?;
         let [free, total] = [stats.f_bavail, stats.f_blocks].map(|blocks| blocks.saturating_mul(stats.f_frsize));
         let current = files.iter().fold(free, |sum, (_, bytes)| sum.saturating_add(*bytes));
 

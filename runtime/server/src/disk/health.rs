@@ -84,7 +84,7 @@ impl DiskHealth {
     }
 
     /// Whether this file is among those that must exist.
-    pub(super) fn expects(&self, id: FileId) -> bool {
+    pub(super) fn expects_file(&self, id: FileId) -> bool {
         self.state().expected_files.contains(&id)
     }
 

@@ -46,12 +46,12 @@ use std::{
     thread::JoinHandle,
     time::Duration,
 };
-use watch::{Watch, has_stalled};
+use watch::{WatcherHandle, has_stalled};
 
 /// Delay before a failed operation is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-type Job = (OpId, DiskAction);
+type DiskJob = (OpId, DiskAction);
 /// The result of an operation. For a write, it includes the duration.
 type Completion = (OpId, DiskResult, Option<Nanos>);
 
@@ -71,7 +71,7 @@ pub(crate) struct Disk {
     sync_duration: Histogram,
     snapshot_write_duration: Histogram,
     pending_operations: Gauge,
-    watch: Watch,
+    watch: WatcherHandle,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,7 +84,7 @@ enum WorkerKind {
 
 struct Worker {
     /// The worker's job queue. Setting it to `None` makes the worker exit.
-    jobs: Option<Sender<Job>>,
+    jobs: Option<Sender<DiskJob>>,
     thread: Option<JoinHandle<()>>,
     /// When the worker's current operation began, as seen by the event loop.
     busy_since: Option<Time>,
@@ -122,7 +122,7 @@ impl Disk {
             identity: worker("disk-identity")?,
             layout: worker("disk-layout")?,
             scrub,
-            watch: Watch::start(directory, files.health().clone(), waker.clone())?,
+            watch: WatcherHandle::start(directory, files.health().clone(), waker.clone())?,
             completions,
             outstanding: Vec::new(),
             health: files.health().clone(),
@@ -200,7 +200,7 @@ impl Disk {
     }
 
     /// Durations of group commits.
-    pub fn times(&self) -> &SyncTimes {
+    pub fn sync_times(&self) -> &SyncTimes {
         &self.times
     }
 
@@ -213,7 +213,7 @@ impl Disk {
 
 impl Worker {
     fn start(name: &str, files: Files, completion_sender: Sender<Completion>, waker: Arc<Waker>) -> io::Result<Self> {
-        let (jobs, queue) = channel::<Job>();
+        let (jobs, queue) = channel::<DiskJob>();
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             let mut clock = Clock::default();
             let mut backlog = VecDeque::new();
@@ -237,8 +237,8 @@ impl Worker {
 fn perform_until_accepted(
     files: &Files,
     action: &DiskAction,
-    queue: &Receiver<Job>,
-    backlog: &mut VecDeque<Job>,
+    queue: &Receiver<DiskJob>,
+    backlog: &mut VecDeque<DiskJob>,
 ) -> Option<DiskResult> {
     loop {
         if let Ok(result) = files.attempt(action) {

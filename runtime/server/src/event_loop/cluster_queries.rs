@@ -3,7 +3,7 @@
 
 use super::EventLoop;
 use crate::{
-    cluster_query::{ClusterQueryRequest, Parts, Silence},
+    cluster_query::{ClusterQueryRequest, MemberReplies, NoReplyReason},
     events,
     seam::ConnectionStatus,
     usage::{self, Viewer},
@@ -45,7 +45,7 @@ impl PendingQuery {
 }
 
 /// Whether a request changes the replicas of the cluster or the reservations for new members.
-fn changes_disks(body: &Body) -> bool {
+fn changes_replicas(body: &Body) -> bool {
     let request = match body {
         Body::Admin(request) => request,
         Body::Relay { request, .. } => request,
@@ -58,10 +58,10 @@ fn changes_disks(body: &Body) -> bool {
 impl<S: Service> EventLoop<S> {
     /// Passes an input to the node, unless it belongs to a cluster-wide query or a relayed request.
     #[inline]
-    pub(super) fn feed(&mut self, input: Input) {
+    pub(super) fn dispatch_input(&mut self, input: Input) {
         let now = self.clock.tick();
         match input {
-            Input::Client { connection, request } if self.host_info.is_for_tests && changes_disks(&request.body) => {
+            Input::Client { connection, request } if self.host_info.is_for_tests && changes_replicas(&request.body) => {
                 let rejection =
                     Rejection::NoChange("this cluster was created for tests, so it keeps its members".into());
                 let response = ClientResponse::Rejected { request: request.key(), rejection };
@@ -99,7 +99,7 @@ impl<S: Service> EventLoop<S> {
     fn admit_cluster_query(&mut self, now: Time, cluster_query: ClusterQueryRequest) {
         let ClusterQueryRequest { connection, tag, topic, caller } = cluster_query.clone();
         let out = &mut self.state.out;
-        let request = ClientRequest::new(tag, Admin::ClusterQuery(topic)).by(caller);
+        let request = ClientRequest::new(tag, Admin::ClusterQuery(topic)).with_caller(caller);
         let first_new = out.len();
         self.node.step(now, Input::Client { connection, request }, out);
         let is_admission =
@@ -133,7 +133,7 @@ impl<S: Service> EventLoop<S> {
                         ClusterQueryMessage::Query { number, topic, caller: caller.clone() },
                     );
                 } else {
-                    self.cluster_queries.record(number, member, Err(Silence::NoLink));
+                    self.cluster_queries.record(number, member, Err(NoReplyReason::NoLink));
                 }
             }
         }
@@ -145,7 +145,7 @@ impl<S: Service> EventLoop<S> {
                 // Check the permission here too, because the querying member may have a new data directory, in which
                 // authentication is still off.
                 Topic::Events => self.node.service().authorize(caller, Action::Use(ClusterPermission::Monitor)).is_ok(),
-                Topic::Top | Topic::Clients => self.node.knows_permissions_of(caller),
+                Topic::Top | Topic::Clients => self.node.has_current_permissions_of(caller),
             };
             let part = may_respond.then(|| self.respond_to_cluster_query(now, query));
             self.send_cluster_query(from, ClusterQueryMessage::QueryReply { number, part });
@@ -203,7 +203,7 @@ impl<S: Service> EventLoop<S> {
                 self.state.out.extend(self.relays.finish(from, number, &response))
             }
             ClusterQueryMessage::QueryReply { number, part } => {
-                self.cluster_queries.record(number, from, part.ok_or(Silence::StalePermissions));
+                self.cluster_queries.record(number, from, part.ok_or(NoReplyReason::StalePermissions));
             }
         }
     }
@@ -216,12 +216,12 @@ impl<S: Service> EventLoop<S> {
         // keys that could not be checked within the limit stay hidden.
         let work_end = service.work() + iosdb_core::Limits::DEFAULT.work_per_step as u64;
         let is_allowed = |action: Action<'_>| service.work() < work_end && service.authorize(caller, action).is_ok();
-        let viewer = Viewer::new(caller, &is_allowed, self.meter.vocabulary);
+        let viewer = Viewer::new(caller, &is_allowed, self.meter.payload_describer);
         match query.topic {
-            Topic::Top => usage::top::part(&self.meter.totals(now), &viewer),
-            Topic::Clients => usage::connections::part(query.connections, self.node.watches(), &viewer),
-            Topic::Events => self.event_log.part(),
-            Topic::Overview => self.overview.part(self.report(now)),
+            Topic::Top => usage::top::encode_reply(&self.meter.totals(now), &viewer),
+            Topic::Clients => usage::connections::encode_reply(query.connections, self.node.watches(), &viewer),
+            Topic::Events => self.event_log.encode_reply(),
+            Topic::Overview => self.overview.encode_reply(self.report(now)),
         }
     }
 
@@ -229,7 +229,7 @@ impl<S: Service> EventLoop<S> {
         &mut self,
         now: Time,
         ClusterQueryRequest { connection, tag, topic, .. }: ClusterQueryRequest,
-        parts: Parts,
+        parts: MemberReplies,
     ) {
         let payload = match topic {
             Topic::Top => usage::top::merge(parts).into(),

@@ -5,7 +5,7 @@ use super::EventLoop;
 use iosdb_core::{Index, message::Report, service::Service};
 use std::sync::mpsc::Sender;
 
-pub(crate) struct FirstService {
+pub(crate) struct FirstServiceNotifier {
     waiter: Sender<()>,
     is_serving: fn(&Report) -> bool,
     /// The commit index when this member first heard from a leader. The member counts as caught up once it has applied
@@ -13,7 +13,7 @@ pub(crate) struct FirstService {
     target: Option<Index>,
 }
 
-impl FirstService {
+impl FirstServiceNotifier {
     pub(crate) fn new(waiter: Sender<()>, is_serving: fn(&Report) -> bool) -> Self {
         Self { waiter, is_serving, target: None }
     }

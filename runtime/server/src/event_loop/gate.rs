@@ -4,7 +4,7 @@ use super::EventLoop;
 use crate::{
     conditions::{QUARANTINED, REFUSED},
     directory::{DirectoryHandle, MetadataWriter},
-    links::peers::Greeter,
+    links::peers::HandshakePolicy,
 };
 use iosdb_core::{
     Input, Node, NodeId, Time, UnixTime,
@@ -40,7 +40,7 @@ impl GateDriver {
     }
 }
 
-impl<S: Service> Greeter for (&mut Gate, &Node<S>) {
+impl<S: Service> HandshakePolicy for (&mut Gate, &Node<S>) {
     fn greet(&self, peer: NodeId) -> Option<Handshake> {
         Some(self.0.greet(self.1, peer))
     }
@@ -89,7 +89,7 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Closes all links when the node enters or leaves quarantine. While it is quarantined, no new link is established.
-    pub(super) fn follow_quarantine(&mut self, now: Time) {
+    pub(super) fn sync_links_with_quarantine(&mut self, now: Time) {
         let is_isolated = self.node.quarantine().is_some();
         if std::mem::replace(&mut self.peers.handshakes.is_isolated, is_isolated) != is_isolated {
             self.peers.close_links(now, |_| true, &mut self.state.inputs);

@@ -23,7 +23,7 @@ use crate::{
     audit_log::AuditLog,
     clients::{Clients, EVENTS_PER_POLL, Workers},
     cluster_query::ClusterQueries,
-    conditions::{self, Monitor},
+    conditions::{self, ConditionMonitor},
     disk::Disk,
     event_logger::{NodeEventLogger, log_shortened_heartbeat},
     events::EventLog,
@@ -32,10 +32,10 @@ use crate::{
     links::peers::Peers,
     local_reads::QueuedReads,
     observer::Observations,
-    overview::Collector,
-    seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus, WatchCounts},
+    overview::OverviewCollector,
+    seam::{ClientUsage, Diagnostics, MemberStatus, NodeStatus, StatusDetail, WatchCounts},
     slow::{SlowLog, timed_step},
-    source::{Source, poll},
+    source::{EventSource, poll},
     usage::Meter,
 };
 use iosdb_core::{
@@ -85,7 +85,7 @@ const COUNT_PAUSE_PER_WATCH: Nanos = Nanos::micros(10);
 
 /// Why the event loop exited.
 #[derive(Debug)]
-pub enum End {
+pub enum ExitReason {
     /// The node was asked to stop, and did so in an orderly way.
     Stopped,
     /// The node fenced itself: it met a fault after which it must not continue.
@@ -110,13 +110,13 @@ pub(crate) struct EventLoop<S> {
     pub(crate) event_log: EventLog,
     pub(crate) leaders: LeaderPublisher,
     /// `None` once the member has begun to serve.
-    pub(crate) first_service: Option<first_service::FirstService>,
+    pub(crate) first_service: Option<first_service::FirstServiceNotifier>,
     pub(crate) local_reads: Option<QueuedReads>,
     slow_log: SlowLog,
     host_info: HostInfo,
-    monitor: Monitor,
+    monitor: ConditionMonitor,
     /// Collects the reports of all members for the web console.
-    overview: Collector,
+    overview: OverviewCollector,
     pub(crate) observations: Option<Observations>,
     audit_log: AuditLog,
     /// Measures the load that clients cause, for `ios top`.
@@ -142,7 +142,7 @@ pub(crate) struct Resources {
     pub(crate) event_log: EventLog,
     pub(crate) slow_log: SlowLog,
     pub(crate) host_info: HostInfo,
-    pub(crate) overview: Collector,
+    pub(crate) overview: OverviewCollector,
     pub(crate) gate: gate::GateDriver,
 }
 
@@ -178,7 +178,7 @@ impl<S: Service> EventLoop<S> {
         (mut clients, mut workers): (Clients, Workers),
         resources: Resources,
     ) -> Self {
-        clients.hand_over(&mut workers);
+        clients.hand_over_to_workers(&mut workers);
         let state = LoopState {
             inputs: VecDeque::new(),
             has_backlog: false,
@@ -206,8 +206,8 @@ impl<S: Service> EventLoop<S> {
             overview,
             gate,
         } = resources;
-        let audit_log = AuditLog::new(node.status().last);
-        let meter = Meter::new(clock.now(), unix_ns(), slow_log.vocabulary);
+        let audit_log = AuditLog::new(node.status().last_index);
+        let meter = Meter::new(clock.now(), unix_ns(), slow_log.payload_describer);
         Self {
             node,
             clock,
@@ -226,7 +226,7 @@ impl<S: Service> EventLoop<S> {
             local_reads: None,
             slow_log,
             host_info,
-            monitor: Monitor::new(),
+            monitor: ConditionMonitor::new(),
             overview,
             observations: None,
             audit_log,
@@ -241,14 +241,14 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Runs until the node stops, fences itself, or polling fails.
-    pub(crate) fn run(&mut self) -> End {
+    pub(crate) fn run(&mut self) -> ExitReason {
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
         self.update_members();
         let now = self.clock.now();
         self.update_gate(now);
         loop {
             if let Err(error) = self.wait(&mut events) {
-                return End::Poll(error);
+                return ExitReason::Poll(error);
             }
             let end = timed_step(|| {
                 self.mark_readiness(&events);
@@ -267,12 +267,12 @@ impl<S: Service> EventLoop<S> {
                         self.check_first_service();
                     }
                 }
-                Some(End::Stopped) => {
+                Some(ExitReason::Stopped) => {
                     let now = self.clock.now();
                     self.publish_status(now);
                     self.workers.flush(member_status(&self.node, &self.disk, now));
                     self.clients.stop(&mut self.poll, &mut self.clock);
-                    return End::Stopped;
+                    return ExitReason::Stopped;
                 }
                 Some(end) => return end,
             }
@@ -302,7 +302,7 @@ impl<S: Service> EventLoop<S> {
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
         let has_pending_work = !self.state.inputs.is_empty()
             || self.state.has_skipped_clients
-            || self.peers.is_ready()
+            || self.peers.has_pending_work()
             || self.clients.needs_diagnostics();
         let deadlines = [
             self.node.deadline().map(|(deadline, _)| deadline),
@@ -322,13 +322,15 @@ impl<S: Service> EventLoop<S> {
 
     fn mark_readiness(&mut self, events: &Events) {
         for event in events {
-            match Source::from_token(event.token()) {
+            match EventSource::from_token(event.token()) {
                 // Every iteration checks for disk completions and the stop flag anyway.
-                Source::Waker => {}
-                Source::Timer => self.timer.fired(),
-                Source::PeerListener => self.peers.listener_ready(),
-                Source::Peer(number) => self.peers.ready(number, event),
-                source @ (Source::ClientListener | Source::Client(_)) => self.clients.ready(source, event),
+                EventSource::Waker => {}
+                EventSource::Timer => self.timer.record_fired(),
+                EventSource::PeerListener => self.peers.record_listener_readiness(),
+                EventSource::Peer(number) => self.peers.record_readiness(number, event),
+                source @ (EventSource::ClientListener | EventSource::Client(_)) => {
+                    self.clients.record_readiness(source, event)
+                }
             }
         }
     }
@@ -348,7 +350,7 @@ impl<S: Service> EventLoop<S> {
         if !*has_backlog {
             self.clients.receive(now, self.poll.registry(), inputs);
         }
-        self.clients.hand_over(&mut self.workers);
+        self.clients.hand_over_to_workers(&mut self.workers);
         // A sync may have ended during these reads. Handling its completion now lets the requests just received join
         // the next group commit at once.
         while let Some((op, result)) = self.disk.next_completion(now) {
@@ -380,7 +382,7 @@ impl<S: Service> EventLoop<S> {
         for _ in 0..2 {
             let Some(detail) = self.clients.needs_status(now) else { return };
             let member = member_status(&self.node, &self.disk, now);
-            let diagnostics = (detail == Detail::Diagnostics).then(|| Box::new(self.diagnostics(now)));
+            let diagnostics = (detail == StatusDetail::Diagnostics).then(|| Box::new(self.diagnostics(now)));
             self.clients.serve(now, NodeStatus { member, diagnostics }, &mut self.state.inputs);
         }
     }
@@ -403,7 +405,7 @@ impl<S: Service> EventLoop<S> {
             rejections: self.usage().rejections,
             overview: self.overview.latest.clone(),
             activity: self.node.service().activity(),
-            compacted: self.node.service().oldest(),
+            compacted: self.node.service().oldest_revision(),
             watches: self.count_watches(now),
         }
     }
@@ -447,7 +449,7 @@ impl<S: Service> EventLoop<S> {
             if let Input::Client { connection, request } = &input {
                 self.meter.count_request(*connection, request);
             }
-            self.feed(input);
+            self.dispatch_input(input);
             has_capacity &= !is_over_budget(&self.state.out)
                 && (!number.is_multiple_of(INPUTS_PER_CLOCK_READ) || self.clock.now() < deadline);
         }
@@ -470,7 +472,7 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Performs the node's outputs. Returns `Some` if the node stopped or fenced itself.
-    fn perform_outputs(&mut self) -> Option<End> {
+    fn perform_outputs(&mut self) -> Option<ExitReason> {
         let now = self.clock.now();
         if self.has_cluster_queries(now) {
             self.advance_cluster_queries(now);
@@ -483,7 +485,7 @@ impl<S: Service> EventLoop<S> {
         }
         self.publish_status(now);
         self.peers.flush(now, &mut self.state.inputs);
-        self.follow_quarantine(now);
+        self.sync_links_with_quarantine(now);
         if self.clients.unsent_count() > DISK_FIRST_CONNECTIONS {
             self.submit_operations(now);
         }
@@ -523,7 +525,7 @@ impl<S: Service> EventLoop<S> {
             certificate,
             root_on_loopback: self.clients.root_on_loopback,
             round_trips: self.round_trips.iter().map(|(peer, times)| (*peer, times.median())).collect(),
-            ..self.host_info.report(now, self.disk.times(), self.disk.storage(now))
+            ..self.host_info.report(now, self.disk.sync_times(), self.disk.storage(now))
         };
         Report { host, foreign_members: self.gate.gate.foreign_members(), ..report }
     }
@@ -538,7 +540,7 @@ impl<S: Service> EventLoop<S> {
 
     /// Distributes the node's outputs to the connection and disk queues. Returns `Some` if the node stopped or
     /// fenced itself.
-    fn queue_outputs(&mut self, now: Time) -> Option<End> {
+    fn queue_outputs(&mut self, now: Time) -> Option<ExitReason> {
         self.extend_reports_and_count_rejections(now);
         let LoopState { inputs, out, operations, encoder, step_started_at, oversized_message_log, .. } =
             &mut self.state;
@@ -550,7 +552,7 @@ impl<S: Service> EventLoop<S> {
                 self.meter.count_response(now, *connection, response, |tag| self.node.watcher(*connection, tag));
             }
             if let Output::Send { to, message: PeerMessage::Heartbeat { view, number, .. } } = &output {
-                self.peers.traffic.heartbeat_sent(now, *to, *view, *number);
+                self.peers.traffic.record_heartbeat_sent(now, *to, *view, *number);
             }
             relays::address_to_peer(&mut output);
             match output {
@@ -587,11 +589,11 @@ impl<S: Service> EventLoop<S> {
                 Output::Newcomer { peer, start, rejection } => {
                     self.peers.respond_to_newcomer(now, (peer, start), rejection.as_deref(), inputs);
                 }
-                Output::Fence(fault) => return Some(End::Fenced(fault)),
-                Output::Stopped => return Some(End::Stopped),
+                Output::Fence(fault) => return Some(ExitReason::Fenced(fault)),
+                Output::Stopped => return Some(ExitReason::Stopped),
             }
         }
-        self.slow_log.log_step(*step_started_at, now, self.meter.take_heaviest().as_deref());
+        self.slow_log.log_step(*step_started_at, now, self.meter.take_heaviest_request().as_deref());
         if members_changed {
             self.update_gate(now);
             self.update_members();
@@ -611,8 +613,8 @@ impl<S: Service> EventLoop<S> {
                 }
                 Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => match rejection {
                     Rejection::Overloaded { .. } => self.overload_rejections += 1,
-                    Rejection::Full { .. } => self.monitor.log_promptly(&conditions::QUOTA_EXCEEDED),
-                    Rejection::Alarm(_) => self.monitor.log_promptly(&conditions::ALARM),
+                    Rejection::Full { .. } => self.monitor.check_immediately(&conditions::QUOTA_EXCEEDED),
+                    Rejection::Alarm(_) => self.monitor.check_immediately(&conditions::ALARM),
                     _ => {}
                 },
                 _ => {}
@@ -628,7 +630,7 @@ pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) 
     MemberStatus {
         status: node.status(),
         unavailability: node.unavailability(),
-        oldest_revision: service.oldest(),
+        oldest_revision: service.oldest_revision(),
         usage: service.usage(),
         auth: service.auth_status(),
         storage: disk.storage(now),

@@ -22,6 +22,9 @@ const WAITING_MAX: usize = 128;
 const WAITING_PER_TENANT_MAX: usize = 32;
 /// After this time, a request without a response is abandoned to free capacity for new ones.
 const TIMEOUT: Nanos = Nanos::secs(30);
+/// The rejection for a relayed request whose response is lost or cannot be decoded. No leader needs to have been
+/// deposed: the protocol has no rejection for this case, and clients treat `Deposed` as "the outcome is unknown".
+const OUTCOME_UNKNOWN: Rejection = Rejection::Deposed { leader: None };
 
 pub(super) struct Relay {
     client: (ConnectionId, u64),
@@ -56,7 +59,7 @@ impl Relays {
     /// Removes the requests for which `is_lost` is true, and tells their clients that the outcome is unknown.
     pub(super) fn abandon(&mut self, is_lost: impl Fn(&Relay) -> bool, out: &mut Vec<Output>) {
         let lost = self.waiting.extract_if(.., |_, relay| is_lost(relay));
-        out.extend(lost.map(|(_, relay)| reject(relay.client, Rejection::Deposed { leader: None })));
+        out.extend(lost.map(|(_, relay)| reject(relay.client, OUTCOME_UNKNOWN)));
     }
 
     /// Converts a peer's response to a relayed request into the reply for the client that waits for it.
@@ -69,7 +72,7 @@ impl Relays {
             Ok(ClientResponse::Report { report, .. }) => ClientResponse::Report { tag, report },
             Ok(ClientResponse::Membership { membership, .. }) => ClientResponse::Membership { tag, membership },
             Ok(ClientResponse::Rejected { rejection, .. }) => return Some(reject(client, rejection)),
-            _ => return Some(reject(client, Rejection::Deposed { leader: None })),
+            _ => return Some(reject(client, OUTCOME_UNKNOWN)),
         };
         Some(Output::Reply { connection, response })
     }
@@ -121,7 +124,7 @@ impl<S: Service> EventLoop<S> {
 
     pub(super) fn serve_relayed(&mut self, from: NodeId, number: u64, caller: Caller, request: Admin) {
         let connection = ConnectionId(FIRST_CONNECTION + u64::from(from.0));
-        let request = ClientRequest::new(number, request.at(self.node.id())).by(caller);
+        let request = ClientRequest::new(number, request.relay_to(self.node.id())).with_caller(caller);
         self.node.step(self.clock.tick(), Input::Client { connection, request }, &mut self.state.out);
     }
 }

@@ -7,10 +7,10 @@ mod file;
 
 use crate::{
     Directory, VERSION,
-    cluster_query::Parts,
-    conditions::{CERTIFICATE_EXPIRING, CERTIFICATE_INVALID, Condition, Monitor, NO_LEADER, PEER_UNREACHABLE},
+    cluster_query::MemberReplies,
+    conditions::{CERTIFICATE_EXPIRING, CERTIFICATE_INVALID, Condition, ConditionMonitor, NO_LEADER, PEER_UNREACHABLE},
     protobuf::{EventsResponse, MemberEvent},
-    usage::decode_parts,
+    usage::decode_replies,
 };
 use file::EventFile;
 use iosdb_core::{
@@ -37,7 +37,7 @@ pub(crate) struct EventLog {
     file: EventFile,
     leader: Option<NodeId>,
     /// Describes the time since `leader` last changed.
-    vacancy: Vacancy,
+    leaderless_period: LeaderlessPeriod,
     /// The members to which this process has had a link, each with the time at which the link was lost. That time is
     /// `None` while the link is up.
     links: BTreeMap<NodeId, Option<Time>>,
@@ -52,7 +52,7 @@ pub(crate) struct EventLog {
 
 /// A period during which this member knows no leader.
 #[derive(Default)]
-struct Vacancy {
+struct LeaderlessPeriod {
     since: Time,
     previous: Option<NodeId>,
     /// Why this member has started an election.
@@ -76,13 +76,13 @@ impl EventLog {
                 (WARNING, format!(" after a crash, kill or power loss; its last write was {last_write_age} earlier"))
             }
         };
-        let vacancy = Vacancy { since: now, ..Vacancy::default() };
+        let leaderless_period = LeaderlessPeriod { since: now, ..LeaderlessPeriod::default() };
         let links = [].into();
         let conditions = [].into();
         let mut log = Self {
             file,
             leader: None,
-            vacancy,
+            leaderless_period,
             links,
             quorum_lost_at: None,
             membership,
@@ -129,14 +129,14 @@ impl EventLog {
     }
 
     /// Call this after each check of `monitor`.
-    pub(crate) fn check(&mut self, now: Time, monitor: &Monitor, report: &Report) {
+    pub(crate) fn check(&mut self, now: Time, monitor: &ConditionMonitor, report: &Report) {
         let delay = self.next_check.replace(monitor.deadline()).map_or(Nanos::ZERO, |due| now.since(due));
         if delay >= REPORTED_WAIT_MIN {
             let text =
                 format!("did not run for {}: it was suspended, or short of processor or memory", format_rounded(delay));
             self.record_past(delay, "pause", WARNING, text);
         }
-        for (condition, age) in monitor.confirmed() {
+        for (condition, age) in monitor.confirmed_conditions() {
             self.observe_condition(now, condition, age.and_then(|age| Some((age, condition.describe(report)?))));
         }
         self.is_outdated = true;
@@ -145,7 +145,7 @@ impl EventLog {
     /// `state` is the age and the description of a condition that holds.
     fn observe_condition(&mut self, now: Time, condition: &Condition, state: Option<(Nanos, String)>) {
         let name = condition.name;
-        let has_own_event = name == NO_LEADER.name && self.vacancy.previous.is_some()
+        let has_own_event = name == NO_LEADER.name && self.leaderless_period.previous.is_some()
             || name == PEER_UNREACHABLE.name && self.links.values().any(Option::is_some);
         match (state, self.conditions.get(name).copied()) {
             (Some((age, sentence)), None) if !has_own_event => {
@@ -170,14 +170,15 @@ impl EventLog {
             NodeEvent::Verified { .. } | NodeEvent::Bootstrapped { .. } | NodeEvent::Entered { .. } => {
                 self.is_outdated = true
             }
-            NodeEvent::PreVoteStarted { .. } if self.vacancy.reason.is_none() => {
-                self.vacancy.reason = self.leader.or(self.vacancy.previous).map(|old| match node.is_linked(old) {
-                    _ if old == node.id() => "nobody has led since it stepped down".into(),
-                    true => format!("the leader {old} fell silent"),
-                    false => format!("the link to the leader {old} broke"),
-                });
+            NodeEvent::PreVoteStarted { .. } if self.leaderless_period.reason.is_none() => {
+                self.leaderless_period.reason =
+                    self.leader.or(self.leaderless_period.previous).map(|old| match node.is_linked(old) {
+                        _ if old == node.id() => "nobody has led since it stepped down".into(),
+                        true => format!("the leader {old} fell silent"),
+                        false => format!("the link to the leader {old} broke"),
+                    });
             }
-            NodeEvent::SteppedDown { why: reason, .. } if self.leader == Some(node.id()) => {
+            NodeEvent::SteppedDown { reason, .. } if self.leader == Some(node.id()) => {
                 if let Some((level, reason)) = describe_step_down(*reason) {
                     self.record("leader", level, format!("stepped down: {reason}"));
                 }
@@ -190,7 +191,7 @@ impl EventLog {
                 };
                 self.record_unless_repeated("request", INFO, format!("was asked for {requested} by {caller}"));
             }
-            NodeEvent::LinkRejected { peer, why: reason } => {
+            NodeEvent::LinkRejected { peer, reason } => {
                 self.record_unless_repeated("link", WARNING, format!("its link with {peer} is refused: {reason}"));
             }
             NodeEvent::Slow { queue, sync, consensus, .. } => {
@@ -259,16 +260,17 @@ impl EventLog {
 
     fn observe_leader(&mut self, now: Time, status: &Status) {
         if let Some(old) = self.leader.take() {
-            self.vacancy.since = now;
-            self.vacancy.previous = Some(old);
+            self.leaderless_period.since = now;
+            self.leaderless_period.previous = Some(old);
         }
-        let wait = now.since(self.vacancy.since);
-        if self.vacancy.previous.is_some() && wait >= REPORTED_WAIT_MIN && !self.vacancy.is_recorded {
-            self.vacancy.is_recorded = true;
+        let wait = now.since(self.leaderless_period.since);
+        if self.leaderless_period.previous.is_some() && wait >= REPORTED_WAIT_MIN && !self.leaderless_period.is_recorded
+        {
+            self.leaderless_period.is_recorded = true;
             self.record_past(wait, "leader", ERROR, "has no leader, so its writes stop".into());
         }
         let Some(leader) = status.leader else { return };
-        let Vacancy { previous, reason, is_recorded, .. } = std::mem::take(&mut self.vacancy);
+        let LeaderlessPeriod { previous, reason, is_recorded, .. } = std::mem::take(&mut self.leaderless_period);
         self.leader = Some(leader);
         if previous == Some(leader) && !is_recorded && (reason.is_none() || leader != status.node) {
             return;
@@ -290,15 +292,15 @@ impl EventLog {
     }
 
     /// This member's part of the result of a cluster-wide query.
-    pub(crate) fn part(&self) -> Vec<u8> {
+    pub(crate) fn encode_reply(&self) -> Vec<u8> {
         EventsResponse { events: self.file.events().cloned().collect(), missing: Vec::new() }.encode_to_vec()
     }
 }
 
 /// Merges the events of all members in the order of time, and returns the encoded response.
-pub(crate) fn merge(parts: Parts) -> Vec<u8> {
+pub(crate) fn merge(parts: MemberReplies) -> Vec<u8> {
     let mut events = Vec::new();
-    let missing = decode_parts(parts, |member, part: EventsResponse| {
+    let missing = decode_replies(parts, |member, part: EventsResponse| {
         events.extend(part.events.into_iter().map(|event| MemberEvent { member: member.clone(), ..event }));
     });
     // Other members often follow a leader within the millisecond of its election, so `leader` events sort after other

@@ -2,9 +2,9 @@
 
 use crate::{
     ServerConfig, ServerError,
-    links::peers::{Greeter, Handshakes, Peers},
+    links::peers::{HandshakePolicy, Handshakes, Peers},
     server::{listen, new_poll, system_error},
-    source::Source,
+    source::EventSource,
 };
 use iosdb_core::{Nanos, NodeId, Time, message::Handshake};
 use iosdb_net::{BoundSocket, clock::Clock, names::is_loopback, tls::Certificates};
@@ -19,19 +19,19 @@ const LISTENING_TIME_ON_LOOPBACK: Nanos = Nanos::millis(1250);
 const DIALING_TIME_MAX: Nanos = Nanos::secs(30);
 const CALLERS_MAX: usize = 256;
 
-pub(super) struct Callers {
+pub(super) struct HandshakeSession {
     pub(super) peers: Peers,
     poll: Poll,
-    pub(super) exchange: Exchange,
+    pub(super) exchange: HandshakeLog,
 }
 
-pub(super) struct Exchange {
+pub(super) struct HandshakeLog {
     own: Option<Handshake>,
     /// The handshakes of other members, in the order of arrival.
     pub(super) received: Vec<Handshake>,
 }
 
-impl Greeter for Exchange {
+impl HandshakePolicy for HandshakeLog {
     fn greet(&self, _: NodeId) -> Option<Handshake> {
         self.own.clone()
     }
@@ -60,7 +60,7 @@ pub(super) fn local_addresses(config: &ServerConfig) -> Option<Vec<&str>> {
     addresses.iter().all(|address| is_loopback(address)).then_some(addresses)
 }
 
-impl Callers {
+impl HandshakeSession {
     /// Listens and dials. Returns when every running member has had time to connect, and each of `probes` has been
     /// dialed.
     pub(super) fn exchange_handshakes(
@@ -75,7 +75,7 @@ impl Callers {
         let (mut poll, waker) = new_poll()?;
         let start = Clock::default().now();
         listener
-            .register(poll.registry(), Source::PeerListener.token())
+            .register(poll.registry(), EventSource::PeerListener.token())
             .map_err(system_error("poll a listening socket"))?;
         let own_id = own.as_ref().map_or(config.node, |own| own.node);
         let mut peers = Peers::new(own_id, &[].into(), &config.options, listener, &waker, &Default::default(), start);
@@ -83,10 +83,10 @@ impl Callers {
         peers.set_members(start, &[].into(), [].into(), true);
         let is_local = own.is_none() && local_addresses(config).is_some();
         let end = start + if is_local { LISTENING_TIME_ON_LOOPBACK } else { LISTENING_TIME };
-        let is_done = |Handshakes { probes, tried, .. }: &Handshakes, now: Time| {
+        let is_done = |Handshakes { probes, attempted_peers: tried, .. }: &Handshakes, now: Time| {
             now >= end && probes.keys().all(|peer| tried.contains(*peer)) || now >= start + DIALING_TIME_MAX
         };
-        let mut exchange = Exchange { own, received: Vec::new() };
+        let mut exchange = HandshakeLog { own, received: Vec::new() };
         peers.exchange_handshakes_until(&mut poll, &mut exchange, is_done).map_err(system_error("listen for peers"))?;
         Ok(Self { peers, poll, exchange })
     }

@@ -1,7 +1,7 @@
 //! Installs a new disk in a data directory, or seals an existing one.
 
 use crate::{
-    Directory, DirectoryError, Files, Found, MemberDirectory, Persistence, ServerConfig, ServerError,
+    Directory, DirectoryError, DirectoryState, Files, MemberDirectory, Persistence, ServerConfig, ServerError,
     directory::DirectoryHandle, server::system_error,
 };
 use iosdb_core::{
@@ -17,12 +17,12 @@ use std::{io, path::Path};
 /// Formats an empty data directory for a member of a new cluster. It may be repeated until the member has served.
 pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Result<(), ServerError> {
     let metadata = Metadata { founded_at: Some(UnixTime::from_nanos(unix_ns())), ..Metadata::default() };
-    bootstrap(data, Found::Nothing, node, configuration, &metadata.of_cluster(configuration, [].into()))
+    bootstrap(data, DirectoryState::Nothing, node, configuration, &metadata.of_cluster(configuration, [].into()))
 }
 
 pub(super) fn bootstrap(
     data: &Path,
-    replaces: Found,
+    replaces: DirectoryState,
     node: NodeId,
     configuration: &Configuration,
     metadata: &Metadata,
@@ -41,7 +41,7 @@ pub fn restore<S: Service>(
 ) -> Result<Origin, ServerError> {
     let restoration = restoration(node, configuration, state, leases)?;
     let origin = restoration.state().origin();
-    install_state(data, Found::Nothing, &Metadata::default().of_cluster(configuration, [].into()), restoration)
+    install_state(data, DirectoryState::Nothing, &Metadata::default().of_cluster(configuration, [].into()), restoration)
         .map(|()| origin)
 }
 
@@ -59,7 +59,7 @@ pub(super) fn restoration<S: Service>(
 
 pub(super) fn install_state<S: Service>(
     data: &Path,
-    replaces: Found,
+    replaces: DirectoryState,
     metadata: &Metadata,
     restoration: Restoration<S>,
 ) -> Result<(), ServerError> {
@@ -70,7 +70,7 @@ pub(super) fn install_state<S: Service>(
 /// Installs a disk that joins the cluster of `membership` as `node`.
 pub(super) fn join(
     config: &ServerConfig,
-    replaces: Found,
+    replaces: DirectoryState,
     node: NodeId,
     membership: &Membership,
     metadata: Metadata,
@@ -97,7 +97,7 @@ pub(super) fn join(
 /// must be empty or hold `replaces`.
 fn install(
     data: &Path,
-    replaces: Found,
+    replaces: DirectoryState,
     wanted: (NodeId, u64),
     metadata: &Metadata,
     actions: impl IntoIterator<Item = DiskAction>,
@@ -108,9 +108,9 @@ fn install(
             .is_some_and(|identity| (identity.node, identity.genesis) == wanted && identity.promised == View::ZERO)
     };
     let is_needed = || match Directory::inspect(data)? {
-        found if found == replaces || found == Found::Nothing => Ok(true),
-        Found::Disk if is_done() => Ok(false),
-        Found::Disk => Err(DirectoryError::Formatted(data.to_owned())),
+        found if found == replaces || found == DirectoryState::Nothing => Ok(true),
+        DirectoryState::Disk if is_done() => Ok(false),
+        DirectoryState::Disk => Err(DirectoryError::Formatted(data.to_owned())),
         _ => Err(DirectoryError::OfEtcd(data.to_owned())),
     };
     // Check twice. The first check fails without modifying the directory, but only the second one holds the lock.

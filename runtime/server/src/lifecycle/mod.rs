@@ -7,11 +7,11 @@ mod takeover;
 pub use takeover::{Takeover, TakeoverError};
 
 use crate::{
-    Directory, Found, ServerConfig, ServerError,
-    links::markers::nobody_dials,
+    Directory, DirectoryState, ServerConfig, ServerError,
+    links::markers::is_undialed,
     server::{bind_peers, serve_probes_during},
 };
-use callers::{Callers, local_addresses};
+use callers::{HandshakeSession, local_addresses};
 use iosdb_core::{
     ClusterId, Membership, NodeId, UnixTime,
     backup::RestoredLeases,
@@ -57,8 +57,13 @@ pub trait ServerBinary: Send {
 /// Makes `data` ready for [`Server::start`](crate::Server::start), and returns what it then holds. Blocks, and responds
 /// to health checks meanwhile.
 pub fn prepare<P: ServerBinary>(binary: &mut P, data: &Path, intent: Intent) -> Result<Contents, P::Error> {
-    let mut driver =
-        Driver { binary, data, startup: Startup::new(intent), found: Found::Nothing, wait_reason: String::new() };
+    let mut driver = Driver {
+        binary,
+        data,
+        startup: Startup::new(intent),
+        found: DirectoryState::Nothing,
+        wait_reason: String::new(),
+    };
     let mut next = driver.decide()?;
     while !matches!(next.1, Step::Start | Step::Wait | Step::Listen | Step::TakeOver) {
         next = driver.perform(next)?;
@@ -81,7 +86,7 @@ struct Driver<'a, P> {
     binary: &'a mut P,
     data: &'a Path,
     startup: Startup,
-    found: Found,
+    found: DirectoryState,
     wait_reason: String,
 }
 
@@ -95,9 +100,9 @@ impl<P: ServerBinary> Driver<'_, P> {
     fn read(&mut self) -> Result<Contents, ServerError> {
         self.found = Directory::inspect(self.data)?;
         Ok(match self.found {
-            Found::Nothing => Contents::Empty,
-            Found::Backup | Found::Etcd => Contents::Backup,
-            Found::Disk => {
+            DirectoryState::Nothing => Contents::Empty,
+            DirectoryState::Backup | DirectoryState::Etcd => Contents::Backup,
+            DirectoryState::Disk => {
                 let mut directory = Directory::open(self.data)?;
                 Contents::Disk(identity_in(&mut directory).ok().map(Box::new), Box::new(directory.metadata()))
             }
@@ -123,7 +128,7 @@ impl<P: ServerBinary> Driver<'_, P> {
         let result = match step {
             Step::Bootstrap(metadata) => install::bootstrap(
                 data,
-                if metadata.first_members.is_some() { self.found } else { Found::Nothing },
+                if metadata.first_members.is_some() { self.found } else { DirectoryState::Nothing },
                 *node,
                 configuration,
                 &complete(metadata),
@@ -132,7 +137,7 @@ impl<P: ServerBinary> Driver<'_, P> {
                 tracing::info!("the data directory was empty: a new cluster begins when all its members have started")
             }),
             Step::Restore(metadata) => {
-                let replaces = if contents == Contents::Backup { self.found } else { Found::Nothing };
+                let replaces = if contents == Contents::Backup { self.found } else { DirectoryState::Nothing };
                 install::restoration(*node, configuration, self.binary.backup(&config)?, RestoredLeases::Keep)
                     .and_then(|restoration| install::install_state(data, replaces, &complete(metadata), restoration))
             }
@@ -159,13 +164,13 @@ impl<P: ServerBinary> Driver<'_, P> {
                 Ok(())
             }
             Step::Listen
-                if local_addresses(&config).is_some_and(|addresses| addresses.into_iter().all(nobody_dials)) =>
+                if local_addresses(&config).is_some_and(|addresses| addresses.into_iter().all(is_undialed)) =>
             {
                 self.startup.heard(Vec::new());
                 Ok(())
             }
             Step::Listen => bind_peers(&config)
-                .and_then(|sockets| Callers::exchange_handshakes(&config, sockets, None, [].into()))
+                .and_then(|sockets| HandshakeSession::exchange_handshakes(&config, sockets, None, [].into()))
                 .map(|callers| self.startup.heard(callers.into_handshakes())),
             Step::Store(metadata) => Directory::open(data)
                 .and_then(|disk| disk.directory_handle().store_metadata(&metadata))

@@ -1,6 +1,6 @@
 //! Performs the takeover of a [`Survivor`].
 
-use super::{callers::Callers, install};
+use super::{callers::HandshakeSession, install};
 use crate::{Directory, ServerConfig, ServerError};
 use iosdb_core::{
     Addresses, ClusterId, NodeSet,
@@ -31,7 +31,7 @@ pub struct Takeover<S> {
     pub survivor: Survivor<S>,
     data: PathBuf,
     directory: Directory,
-    callers: Callers,
+    callers: HandshakeSession,
 }
 
 impl<S: Service + Default + Send> Takeover<S> {
@@ -43,7 +43,7 @@ impl<S: Service + Default + Send> Takeover<S> {
         let mut metadata = directory.metadata();
         let disk = SurvivingDisk::read(&genesis, &config.options, S::default(), &mut directory);
         let disk = disk.map_err(|error| ServerError::Open { data: data.clone(), error })?;
-        let members = disk.identity.entered.as_ref().map_or(genesis.members(), |epoch| &epoch.draft.members);
+        let members = disk.identity.entered.as_ref().map_or(genesis.members(), |epoch| &epoch.spec.members);
         for (id, configured) in config.options.addresses.iter().filter(|(id, _)| members.contains(id)) {
             let known = metadata.addresses.entry(*id).or_insert_with(|| configured.clone());
             known.peer = known.peer.take().or_else(|| config.peers.get(id).cloned());
@@ -61,8 +61,12 @@ impl<S: Service + Default + Send> Takeover<S> {
         let mut config = config.clone();
         config.options.addresses.clone_from(&metadata.addresses);
         let survivor = Survivor::new(disk, &genesis, metadata)?;
-        let callers =
-            Callers::exchange_handshakes(&config, sockets, Some(survivor.handshake.clone()), survivor.peers())?;
+        let callers = HandshakeSession::exchange_handshakes(
+            &config,
+            sockets,
+            Some(survivor.handshake.clone()),
+            survivor.peers(),
+        )?;
         Ok(Self { survivor, data, directory, callers })
     }
 

@@ -29,11 +29,11 @@ const GRACE_PERIOD: Nanos = Nanos::secs(3);
 
 pub(super) struct Admission {
     /// The addresses in this member's configuration file.
-    in_file: BTreeMap<NodeId, String>,
+    configured_addresses: BTreeMap<NodeId, String>,
     /// The addresses of the members in this epoch.
     members: BTreeMap<NodeId, String>,
     /// The addresses that recent membership changes have removed.
-    former: BTreeSet<(NodeId, String)>,
+    former_addresses: BTreeSet<(NodeId, String)>,
     /// When `former` is cleared. `None` until the change is complete.
     grace_ends_at: Option<Time>,
     is_changing: bool,
@@ -49,11 +49,11 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Admits no member until [`Admission::set_members`].
-    pub(super) fn new(in_file: BTreeMap<NodeId, String>) -> Self {
+    pub(super) fn new(configured_addresses: BTreeMap<NodeId, String>) -> Self {
         Self {
-            in_file,
+            configured_addresses,
             members: BTreeMap::new(),
-            former: BTreeSet::new(),
+            former_addresses: BTreeSet::new(),
             grace_ends_at: None,
             is_changing: false,
             has_settled: false,
@@ -65,21 +65,21 @@ impl Admission {
 
     /// Sets the members of this epoch. A missing address is taken from the configuration file.
     pub(super) fn set_members(&mut self, members: &BTreeMap<NodeId, Option<String>>) {
-        let address = |id, recorded: &Option<String>| recorded.as_ref().or(self.in_file.get(&id)).cloned();
+        let address = |id, recorded: &Option<String>| recorded.as_ref().or(self.configured_addresses.get(&id)).cloned();
         let new = members.iter().filter_map(|(id, recorded)| Some((*id, address(*id, recorded)?))).collect();
         let old = std::mem::replace(&mut self.members, new);
         for removed in old.into_iter().filter(|(id, address)| self.members.get(id) != Some(address)) {
-            self.former.insert(removed);
+            self.former_addresses.insert(removed);
             self.grace_ends_at = None;
         }
     }
 
     /// Records whether a membership change is still in progress at this member.
-    pub(super) fn set_changing(&mut self, now: Time, is_changing: bool) {
+    pub(super) fn set_membership_changing(&mut self, now: Time, is_changing: bool) {
         self.is_changing = is_changing;
         self.has_settled |= !is_changing && !self.is_catching_up;
         if !is_changing && *self.grace_ends_at.get_or_insert(now + GRACE_PERIOD) <= now {
-            self.former.clear();
+            self.former_addresses.clear();
         }
     }
 
@@ -91,9 +91,18 @@ impl Admission {
     /// Checks a peer that connects from `ip` and claims the id `peer`. `is_valid_for` says whether its certificate
     /// covers a host.
     pub(super) fn check(&self, peer: NodeId, ip: IpAddr, is_valid_for: impl Fn(&str) -> bool) -> Result<(), String> {
-        let former = self.former.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
-        let in_file = self.in_file.get(&peer).filter(|_| self.is_changing && !self.has_settled || self.is_catching_up);
-        let hosts = self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
+        let former = self.former_addresses.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
+        let configured_addresses = self
+            .configured_addresses
+            .get(&peer)
+            .filter(|_| self.is_changing && !self.has_settled || self.is_catching_up);
+        let hosts = self
+            .members
+            .get(&peer)
+            .into_iter()
+            .chain(former)
+            .chain(configured_addresses)
+            .map(|address| host_of(address));
         let name = self.names.get(&peer).filter(|_| self.members.contains_key(&peer));
         let has_moved = || name.is_some_and(|name| is_valid_for(name)) && is_valid_for(&ip.to_canonical().to_string());
         if hosts.chain(self.extra_hosts.iter().map(String::as_str)).any(&is_valid_for) || has_moved() {
@@ -121,8 +130,8 @@ mod tests {
 
     /// A voter whose file lists the hosts a, b and c, although only a and b are members.
     fn voter() -> Admission {
-        let in_file = (0..).map(NodeId).zip(["a:1", "b:1", "c:1"].map(str::to_owned));
-        let mut admission = Admission::new(in_file.collect());
+        let configured_addresses = (0..).map(NodeId).zip(["a:1", "b:1", "c:1"].map(str::to_owned));
+        let mut admission = Admission::new(configured_addresses.collect());
         admission.set_members(&members(&[(0, None), (1, None)]));
         admission
     }
@@ -140,11 +149,11 @@ mod tests {
     #[test]
     fn file_hosts_are_admitted_only_while_catching_up_or_in_a_change_pending_at_startup() {
         let mut admission = voter();
-        admission.set_changing(Time(1), true);
+        admission.set_membership_changing(Time(1), true);
         assert!(admits(&admission, 2, "c"));
-        admission.set_changing(Time(1), false);
+        admission.set_membership_changing(Time(1), false);
         assert!(!admits(&admission, 2, "c"));
-        admission.set_changing(Time(1), true);
+        admission.set_membership_changing(Time(1), true);
         assert!(!admits(&admission, 2, "c"));
         admission.is_catching_up = true;
         assert!(admits(&admission, 2, "c") && !admits(&admission, 2, "b"));
@@ -174,12 +183,12 @@ mod tests {
         for new_members in [members(&[(0, None)]), members(&[(0, None), (1, Some("new"))])] {
             let mut admission = voter();
             let completed_at = Time(1) + Nanos::secs(999);
-            admission.set_changing(Time(1), false);
+            admission.set_membership_changing(Time(1), false);
             admission.set_members(&new_members);
             for (now, is_changing, expected) in
                 [(Time(2), true, true), (completed_at, false, true), (completed_at + GRACE_PERIOD, false, false)]
             {
-                admission.set_changing(now, is_changing);
+                admission.set_membership_changing(now, is_changing);
                 assert_eq!(admits(&admission, 1, "b"), expected);
             }
         }

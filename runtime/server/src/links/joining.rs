@@ -69,7 +69,7 @@ fn send_request_to(peer: &str, address: SocketAddr, certificates: Option<&Certif
     while clock.now() < deadline {
         let wait = if is_connected && stream.pipe.is_readable() { Nanos::ZERO } else { deadline.since(clock.now()) };
         poll(&mut poller, &mut events, Some(Duration::from_nanos(wait.0)))?;
-        events.iter().for_each(|event| stream.pipe.ready(event));
+        events.iter().for_each(|event| stream.pipe.record_readiness(event));
         is_connected = is_connected || stream.pipe.finish_connect()?;
         if !is_connected {
             continue;

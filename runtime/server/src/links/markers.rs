@@ -12,11 +12,11 @@ use std::{
 };
 
 /// While this value exists, other processes can see that a member dials an address.
-pub(crate) struct Marker {
+pub(crate) struct DialMarker {
     _socket: Socket,
 }
 
-impl Marker {
+impl DialMarker {
     /// Marks `address` as dialed. Returns `None` if it is not a loopback address, or cannot be bound.
     pub(crate) fn set(address: &str) -> Option<Self> {
         let port = udp_port(address)?;
@@ -26,13 +26,13 @@ impl Marker {
             socket.bind(&port.into())?;
             io::Result::Ok(Self { _socket: socket })
         };
-        // A failure is harmless: whatever prevents binding this port also makes `nobody_dials` return false.
+        // A failure is harmless: whatever prevents binding this port also makes `is_undialed` return false.
         bind().inspect_err(|error| tracing::debug!(address, %error, "cannot mark the address of a peer")).ok()
     }
 }
 
 /// Whether `address` is on loopback, and no running member has it as the address of a peer.
-pub(crate) fn nobody_dials(address: &str) -> bool {
+pub(crate) fn is_undialed(address: &str) -> bool {
     udp_port(address).is_some_and(|port| UdpSocket::bind(port).is_ok())
 }
 
@@ -50,16 +50,16 @@ mod tests {
     fn an_address_is_marked_until_its_last_dialer_exits() {
         // No other test uses this host, and the kernel does not assign such a low port automatically.
         let address = "127.255.0.102:2380";
-        let [first, second] = [(); 2].map(|()| Marker::set(address).unwrap());
+        let [first, second] = [(); 2].map(|()| DialMarker::set(address).unwrap());
         drop(first);
-        assert!(!nobody_dials(address) && nobody_dials("127.255.0.102:2381"));
+        assert!(!is_undialed(address) && is_undialed("127.255.0.102:2381"));
         drop(second);
-        assert!(nobody_dials(address));
+        assert!(is_undialed(address));
     }
 
     #[test]
     fn members_of_other_machines_may_dial_any_other_address() {
-        assert!(!nobody_dials("10.0.0.1:2380") && !nobody_dials("etcd:2380"));
+        assert!(!is_undialed("10.0.0.1:2380") && !is_undialed("etcd:2380"));
         assert_eq!(["localhost:1", "[::1]:1"].map(udp_port), [udp_port("127.0.0.1:1"); 2]);
     }
 }

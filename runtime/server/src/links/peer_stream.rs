@@ -53,7 +53,7 @@ impl PeerStream {
 
     /// Queues a control frame for the socket. Returns false if the queue is full.
     pub(super) fn push_control(&mut self, chunks: &[Bytes]) -> bool {
-        let has_capacity = self.pipe.queued() < self.unsent_bytes_max;
+        let has_capacity = self.pipe.queued_bytes() < self.unsent_bytes_max;
         if has_capacity {
             self.pipe.push_chunks(chunks);
         }
@@ -82,7 +82,7 @@ impl PeerStream {
     /// Queues a bulk frame. Returns false if the queue is full.
     pub(super) fn push_bulk(&mut self, now: Time, chunks: &Arc<[Bytes]>) -> bool {
         let length = chunks.iter().map(Bytes::len).sum();
-        let has_capacity = self.pipe.queued() < self.unsent_bytes_max && self.outbox.push(chunks.clone(), length);
+        let has_capacity = self.pipe.queued_bytes() < self.unsent_bytes_max && self.outbox.push(chunks.clone(), length);
         self.release_bulk(now);
         has_capacity
     }
@@ -151,7 +151,7 @@ impl PeerStream {
         self.last_read_bytes = usize::MAX - budget;
         // A correct peer waits for the acknowledgements of its chunks, so the send queue can exceed this limit only if
         // the peer reads nothing.
-        if self.pipe.queued() < 4 * self.unsent_bytes_max {
+        if self.pipe.queued_bytes() < 4 * self.unsent_bytes_max {
             (0..acks_to_send).for_each(|_| self.pipe.push(Encoded::Contiguous(&ChunkAck::new(now).bytes())));
             self.release_bulk(now);
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 type ByPeer<M> = Family<[(&'static str, String); 1], M>;
 
-pub(crate) struct Traffic {
+pub(crate) struct TrafficMetrics {
     sent_bytes: ByPeer<Counter>,
     received_bytes: ByPeer<Counter>,
     failures: ByPeer<Counter>,
@@ -28,7 +28,7 @@ pub(super) struct PeerTraffic {
     timed_heartbeat: Option<(View, u64, Time)>,
 }
 
-impl Traffic {
+impl TrafficMetrics {
     pub(super) fn new(registry: &Registry) -> Self {
         let counters = |name, help| registry.declare(name, help, ByPeer::<Counter>::default());
         let round_trips = ByPeer::new_with_constructor(duration_histogram);
@@ -52,7 +52,7 @@ impl Traffic {
         }
     }
 
-    pub(super) fn of_peer(&mut self, peer: NodeId) -> &mut PeerTraffic {
+    pub(super) fn peer_metrics(&mut self, peer: NodeId) -> &mut PeerTraffic {
         self.peers.entry(peer).or_insert_with(|| {
             // Format the id as `etcdctl member list` does.
             let [to, from] = ["To", "From"].map(|label| [(label, format!("{:x}", member_id(peer)))]);
@@ -69,9 +69,9 @@ impl Traffic {
 
     /// Starts to time a heartbeat for each peer in `to`. Skips a peer for which an earlier heartbeat of the same view
     /// is still being timed.
-    pub(crate) fn heartbeat_sent(&mut self, now: Time, to: NodeSet, view: View, round: u64) {
+    pub(crate) fn record_heartbeat_sent(&mut self, now: Time, to: NodeSet, view: View, round: u64) {
         for peer in to.iter() {
-            let timed = &mut self.of_peer(peer).timed_heartbeat;
+            let timed = &mut self.peer_metrics(peer).timed_heartbeat;
             if timed.is_none_or(|(timed_view, ..)| timed_view != view) {
                 *timed = Some((view, round, now));
             }
@@ -80,8 +80,8 @@ impl Traffic {
 
     /// Records the round-trip time if the peer acknowledges the heartbeat that is being timed. If the peer acknowledges
     /// a later heartbeat first, the timed heartbeat counts as lost, and nothing is recorded.
-    pub(super) fn heartbeat_acked(&mut self, now: Time, from: NodeId, view: View, round: u64) {
-        let peer = self.of_peer(from);
+    pub(super) fn record_heartbeat_ack(&mut self, now: Time, from: NodeId, view: View, round: u64) {
+        let peer = self.peer_metrics(from);
         let is_acked_or_lost = |timed: &mut (View, u64, Time)| timed.0 == view && timed.1 <= round;
         if let Some((_, timed_round, sent_at)) = peer.timed_heartbeat.take_if(is_acked_or_lost)
             && timed_round == round

@@ -60,7 +60,7 @@ impl Registry {
 
     /// Declares a metric with one label. All values of the label are known in advance, so updating a series needs no
     /// lookup by label.
-    pub fn labeled<M: Metric + TypedMetric>(
+    pub fn declare_labeled<M: Metric + TypedMetric>(
         &self,
         name: &str,
         help: &str,
@@ -72,7 +72,7 @@ impl Registry {
     }
 
     /// Declares a metric that is computed at each scrape, by calling `sample`.
-    pub(crate) fn sampled<M: EncodeMetric + TypedMetric>(
+    pub(crate) fn declare_sampled<M: EncodeMetric + TypedMetric>(
         &self,
         name: &str,
         help: &str,

@@ -31,12 +31,12 @@ const TABLE: &[Row] = &[
         "The last log index that this member knows to be committed"),
     ("ios_applied_index", |diagnostics| diagnostics.report.status.applied.0,
         "The last log index that is applied. A member that lags behind the others is slow or partitioned"),
-    ("ios_last_log_index", |diagnostics| diagnostics.report.status.last.0,
+    ("ios_last_log_index", |diagnostics| diagnostics.report.status.last_index.0,
         "The last log index that this member stores"),
-    ("ios_log_entries", |diagnostics| diagnostics.report.kept.used, "Entries in the log"),
-    ("ios_log_entries_limit", |diagnostics| diagnostics.report.kept.limit,
+    ("ios_log_entries", |diagnostics| diagnostics.report.log_entries.used, "Entries in the log"),
+    ("ios_log_entries_limit", |diagnostics| diagnostics.report.log_entries.limit,
         "The setting `length`. With this many log entries, the leader refuses writes until a snapshot is complete"),
-    ("ios_log_entries_missing", |diagnostics| diagnostics.report.status.unknown,
+    ("ios_log_entries_missing", |diagnostics| diagnostics.report.status.unreadable_entries,
         "Log entries that the disk lost and that are still to be fetched from other members"),
     ("ios_log_incomplete", |diagnostics| diagnostics.report.status.log_incomplete.into(),
         "1 while the member repairs a log that has lost an unknown number of entries"),
@@ -53,7 +53,7 @@ const TABLE: &[Row] = &[
 
     ("ios_sessions", |diagnostics| diagnostics.report.status.sessions,
         "Open sessions of clients, in the whole cluster"),
-    ("ios_requests_queued", |diagnostics| diagnostics.report.queued.used,
+    ("ios_requests_queued", |diagnostics| diagnostics.report.queued_commands.used,
         "Writes that wait for a log index. This number stays above zero only under overload"),
     ("ios_client_connections", |diagnostics| diagnostics.report.host.clients.used,
         "Client connections at all addresses, out of `clients_max`"),
@@ -76,7 +76,7 @@ const TABLE: &[Row] = &[
         "Size of the file system that holds the data directory"),
     ("ios_scrub_passes_total", |diagnostics| diagnostics.report.scrub.passes,
         "Complete passes of the scrubber over files and memory"),
-    ("ios_scrub_damaged_files_total", |diagnostics| diagnostics.report.scrub.found,
+    ("ios_scrub_damaged_files_total", |diagnostics| diagnostics.report.scrub.corrupt_files,
         "Files that the running member has found damaged or missing. It repairs them, but its disk may be failing"),
 
     ("etcd_server_has_leader", |diagnostics| diagnostics.report.status.leader.is_some().into(),
@@ -105,7 +105,7 @@ const TABLE: &[Row] = &[
     ("etcd_server_proposals_applied_total", |diagnostics| diagnostics.report.status.applied.0,
         "The same as `ios_applied_index`"),
     ("etcd_server_proposals_pending",
-        |diagnostics| diagnostics.report.status.last.0.saturating_sub(diagnostics.report.status.commit_index.0),
+        |diagnostics| diagnostics.report.status.last_index.0.saturating_sub(diagnostics.report.status.commit_index.0),
         "Entries at the end of this member's log that it does not know to be committed"),
     ("etcd_mvcc_db_total_size_in_bytes", |diagnostics| diagnostics.report.usage.database_bytes(),
         "The size that the quota limits: the same as `ios_state_bytes`, but at least 1"),
@@ -125,7 +125,7 @@ fn peers_connected(diagnostics: &Diagnostics) -> u64 {
 fn failures_survived(Diagnostics { report, .. }: &Diagnostics) -> u64 {
     let broken = (report.host.storage != Storage::Writable).then_some(report.status.node);
     let down = report.lagging.iter().copied().chain(broken).collect();
-    report.layout().map_or(0, |layout| layout.survival(down).failures() as u64)
+    report.layout().map_or(0, |layout| layout.survival(down).tolerated_failures() as u64)
 }
 
 fn addresses_checksum(Diagnostics { report, .. }: &Diagnostics) -> u64 {
@@ -145,15 +145,25 @@ impl Diagnostics {
             }
         }
         let flag = |is_set: bool| ConstGauge::new(u64::from(is_set));
-        registry.labeled("ios_build_info", "The running version, as a label", "version", [(&host.version, flag(true))]);
+        registry.declare_labeled(
+            "ios_build_info",
+            "The running version, as a label",
+            "version",
+            [(&host.version, flag(true))],
+        );
         let id = format!("{:x}", iosdb_core::member_id(status.node));
-        registry.labeled("etcd_server_id", "The id that `etcdctl` shows, as a label", "server_id", [(id, flag(true))]);
+        registry.declare_labeled(
+            "etcd_server_id",
+            "The id that `etcdctl` shows, as a label",
+            "server_id",
+            [(id, flag(true))],
+        );
         let cluster = status.cluster.map_or("none".to_owned(), |cluster| cluster.to_string());
         let help = "The id of the cluster, as a label. It should be equal at all members";
-        registry.labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);
+        registry.declare_labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);
         let help = "1 for the role that this member has, 0 for all others. One member should be the leader";
         let label = |role: ReportedRole| if role == ReportedRole::PreCandidate { "pre_candidate" } else { role.name() };
-        registry.labeled(
+        registry.declare_labeled(
             "ios_role",
             help,
             "role",
@@ -162,7 +172,7 @@ impl Diagnostics {
         let conditions =
             conditions::ALL.iter().map(|condition| (condition.name, flag(condition.describe(report).is_some())));
         let help = "1 while the member has the named condition, such as `disk-full`. The runbook lists all conditions";
-        registry.labeled("ios_condition", help, "name", conditions);
+        registry.declare_labeled("ios_condition", help, "name", conditions);
 
         let leader = ConstGauge::new(status.leader.map_or(-1, |leader| i64::from(leader.0)));
         registry.add("ios_leader_id", "The id of the leader, or -1 if this member knows none", leader);
@@ -174,7 +184,7 @@ impl Diagnostics {
         let help = "The earliest expiry in the certificate chain in use, as a Unix time; `+Inf` without TLS";
         registry.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
         let backup = report.usage.backup.filter(|backup| backup.time.is_known());
-        let now = status.time_of_day;
+        let now = status.wall_clock_time;
         let age = ConstGauge::new(backup.map_or(f64::INFINITY, |backup| now.since(backup.time).0 as f64 / 1e9));
         let help = "The age of the last backup that `ios backup` has reported; `+Inf` if there is none";
         registry.add("ios_backup_age_seconds", help, age);
@@ -192,7 +202,7 @@ impl Diagnostics {
         let kinds = [("write", writes), ("read", reads), ("session", sessions)]
             .map(|(kind, histogram)| (kind, Latency(histogram)));
         let help = "Latency from the arrival of a request to its response, on any port. Refused requests do not count";
-        registry.labeled("ios_request_duration_seconds", help, "kind", kinds);
+        registry.declare_labeled("ios_request_duration_seconds", help, "kind", kinds);
         registry
     }
 }

@@ -1,8 +1,8 @@
 //! The lists of connections and watches that `ios clients` shows.
 
-use super::{Viewer, decode_parts, keep_first, or_empty, shortened};
+use super::{Viewer, decode_replies, keep_lowest_ranked, or_empty, truncate_key};
 use crate::{
-    cluster_query::Parts,
+    cluster_query::MemberReplies,
     protobuf::{ClientConnection, ClientWatch, ClientsResponse},
     seam::ConnectionStatus,
 };
@@ -16,7 +16,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 const ROWS_MAX: usize = 500;
 
 /// This member's part of the result: the encoded lists of those connections and watches that `viewer` may see.
-pub(crate) fn part<'w>(
+pub(crate) fn encode_reply<'w>(
     mut connections: Vec<ConnectionStatus>,
     watches: impl Iterator<Item = WatchStatus<'w>>,
     viewer: &Viewer<'_>,
@@ -31,8 +31,8 @@ pub(crate) fn part<'w>(
     for run in watches.chunk_by(|previous, next| previous.caller == next.caller) {
         *watches_by_address.entry(run[0].caller.borrowed().address()).or_insert(0) += run.len() as u64;
     }
-    keep_first(&mut connections, ROWS_MAX, |connection| (Reverse(connection.unsent_bytes), connection.idle));
-    keep_first(&mut watches, ROWS_MAX, |watch| Reverse(watch.behind));
+    keep_lowest_ranked(&mut connections, ROWS_MAX, |connection| (Reverse(connection.unsent_bytes), connection.idle));
+    keep_lowest_ranked(&mut watches, ROWS_MAX, |watch| Reverse(watch.behind));
     let watches_of =
         |status: &ConnectionStatus| *watches_by_address.get(&status.caller.borrowed().address()).unwrap_or(&0);
     let connections = connections.iter().map(|status| connection(status, watches_of(status))).collect();
@@ -41,9 +41,9 @@ pub(crate) fn part<'w>(
 }
 
 /// Merges the parts of all members into one encoded response.
-pub(crate) fn merge(parts: Parts) -> Vec<u8> {
+pub(crate) fn merge(parts: MemberReplies) -> Vec<u8> {
     let mut merged = ClientsResponse::default();
-    merged.missing = decode_parts(parts, |member, part: ClientsResponse| {
+    merged.missing = decode_replies(parts, |member, part: ClientsResponse| {
         let connections = part.connections.into_iter();
         merged
             .connections
@@ -76,13 +76,13 @@ fn connection(status: &ConnectionStatus, watches: u64) -> ClientConnection {
 fn watch(status: &WatchStatus<'_>, viewer: &Viewer<'_>) -> ClientWatch {
     let caller = status.caller.borrowed();
     let is_readable = (viewer.is_allowed)(iosdb_core::permissions::Action::Watch(status.request));
-    let summary = (viewer.vocabulary.watch)(status.request).filter(|_| is_readable);
+    let summary = (viewer.payload_describer.watch)(status.request).filter(|_| is_readable);
     ClientWatch {
         member: String::new(),
         user: or_empty(caller.user()),
         address: or_empty(caller.address()),
         program: or_empty(caller.program()),
-        key: Bytes::copy_from_slice(shortened(summary.and_then(|summary| summary.key).unwrap_or_default())),
+        key: Bytes::copy_from_slice(truncate_key(summary.and_then(|summary| summary.key).unwrap_or_default())),
         is_range: summary.is_some_and(|summary| summary.is_range),
         is_hidden: summary.is_none(),
         behind: status.behind,

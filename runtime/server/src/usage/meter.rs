@@ -5,7 +5,7 @@
 //! meter must *follow* a request: decode it, and remember it until its response is sent. Following every request of a
 //! busy client would be too slow, so those counts are estimated from a random sample.
 
-use super::{Summary, Vocabulary, key_prefixes, shortened, sketch::Sketch};
+use super::{PayloadDescriber, Summary, key_prefixes, sketch::HeavyHitters, truncate_key};
 use hashbrown::HashTable;
 use iosdb_core::{
     Caller, CallerRef, ConnectionId, Nanos, Principal, Time,
@@ -25,15 +25,15 @@ const SAMPLE_WEIGHT: u64 = 64;
 const BUSY_REQUESTS: u64 = 20_000;
 const BUSY_UNSAMPLED_MAX: u64 = 16;
 /// A request is counted under at most this many prefixes of its key, shortest first. Each prefix ends with a slash.
-const LEVELS_MAX: usize = 3;
+const PREFIX_DEPTH_MAX: usize = 3;
 /// The maximum number of requests that are followed at a time.
-const FOLLOWED_MAX: usize = 16_384;
+const TRACKED_MAX: usize = 16_384;
 /// A request gets no response if its client disconnects. Such a request is forgotten after this time.
-const FOLLOW_TIMEOUT: Nanos = Nanos::secs(15);
+const TRACKING_TIMEOUT: Nanos = Nanos::secs(15);
 
 /// The recorded details of a request.
 #[derive(Debug)]
-pub(crate) struct Sample {
+pub(crate) struct RequestSample {
     pub(crate) caller: Caller,
     pub(crate) operation: &'static str,
     /// The request's first key, shortened.
@@ -57,49 +57,58 @@ pub(super) struct Counts {
 /// requests.
 pub(crate) struct Totals {
     pub(super) period: Nanos,
-    pub(super) clients: Vec<(Arc<Sample>, Counts)>,
+    pub(super) clients: Vec<(Arc<RequestSample>, Counts)>,
     pub(super) prefixes: Vec<(Box<[u8]>, Counts)>,
 }
 
 #[derive(Default)]
 struct Window {
     requests: u64,
-    clients: Sketch<(Arc<Sample>, Counts)>,
-    prefixes: Sketch<(Box<[u8]>, Counts)>,
+    clients: HeavyHitters<(Arc<RequestSample>, Counts)>,
+    prefixes: HeavyHitters<(Box<[u8]>, Counts)>,
 }
 
-struct Followed {
+struct TrackedRequest {
     /// A hash of the connection and of the [`RequestKey`].
     id: u64,
     /// The hash that identifies the client in [`Window::clients`].
     client: u64,
-    sample: Arc<Sample>,
+    sample: Arc<RequestSample>,
     /// How many requests this request represents in the counts: 1, or [`SAMPLE_WEIGHT`] if it was sampled.
     weight: u64,
     arrived_at: Time,
 }
 
 pub(crate) struct Meter {
-    /// The seed of all hashes. It is secret, so that clients cannot choose their bucket in a [`Sketch`] or avoid being
-    /// sampled.
+    /// The seed of all hashes. It is secret, so that clients cannot choose their bucket in a [`HeavyHitters`] or avoid
+    /// being sampled.
     seed: u64,
-    pub(crate) vocabulary: Vocabulary,
+    pub(crate) payload_describer: PayloadDescriber,
     now: Time,
     started_at: Time,
     window_end: Time,
     /// The current window, and the previous one.
     windows: [Window; 2],
-    followed: HashTable<Followed>,
-    /// The request that [`Meter::take_heaviest`] will return, and the length of its reply.
-    heaviest: Option<(Arc<Sample>, usize)>,
+    tracked: HashTable<TrackedRequest>,
+    /// The request that [`Meter::take_heaviest_request`] will return, and the length of its reply.
+    heaviest: Option<(Arc<RequestSample>, usize)>,
 }
 
 impl Meter {
-    pub(crate) fn new(now: Time, seed: u64, vocabulary: Vocabulary) -> Self {
+    pub(crate) fn new(now: Time, seed: u64, payload_describer: PayloadDescriber) -> Self {
         let windows = Default::default();
         let followed = HashTable::new();
         let heaviest = None;
-        Self { seed, vocabulary, now, started_at: now, window_end: now + WINDOW, windows, followed, heaviest }
+        Self {
+            seed,
+            payload_describer,
+            now,
+            started_at: now,
+            window_end: now + WINDOW,
+            windows,
+            tracked: followed,
+            heaviest,
+        }
     }
 
     /// Sets the arrival time of the requests that are counted next, and starts a new window if one is due.
@@ -111,7 +120,7 @@ impl Meter {
             let skipped_windows = now.since(self.window_end).0 / WINDOW.0;
             self.windows[1] = if skipped_windows == 0 { ended_window } else { Window::default() };
             self.window_end = self.window_end + WINDOW.times(skipped_windows + 1);
-            self.followed.retain(|request| now.since(request.arrived_at) < FOLLOW_TIMEOUT);
+            self.tracked.retain(|request| now.since(request.arrived_at) < TRACKING_TIMEOUT);
         }
     }
 
@@ -133,7 +142,8 @@ impl Meter {
         };
         let Some(client) = request.caller.borrowed().hash_without_port(self.seed) else { return };
         let Window { requests, clients, .. } = &mut self.windows[0];
-        let (_, counts) = clients.add(client, 1, || (Sample::of(request, &self.vocabulary).into(), Counts::default()));
+        let (_, counts) =
+            clients.add(client, 1, || (RequestSample::of(request, &self.payload_describer).into(), Counts::default()));
         counts.add_requests(1, is_write, bytes);
         *requests += 1;
         let uses_sampling =
@@ -141,19 +151,19 @@ impl Meter {
         if !uses_sampling || mix(mix(self.seed, *requests), self.window_end.0).is_multiple_of(SAMPLE_WEIGHT) {
             let id = self.id_of(connection, request.key());
             let weight = if uses_sampling { SAMPLE_WEIGHT } else { 1 };
-            let followed = Followed {
+            let followed = TrackedRequest {
                 id,
                 client,
-                sample: Sample::of(request, &self.vocabulary).into(),
+                sample: RequestSample::of(request, &self.payload_describer).into(),
                 weight,
                 arrived_at: self.now,
             };
-            self.follow(followed, is_write, bytes);
+            self.track_request(followed, is_write, bytes);
         }
     }
 
     #[inline(never)]
-    fn follow(&mut self, request: Followed, is_write: bool, bytes: usize) {
+    fn track_request(&mut self, request: TrackedRequest, is_write: bool, bytes: usize) {
         let Window { clients, prefixes, .. } = &mut self.windows[0];
         for prefix in request.sample.prefixes() {
             let hash = xxh3_64_with_seed(prefix, self.seed);
@@ -166,8 +176,8 @@ impl Meter {
         if let Some((recent, _)) = clients.get_mut(request.client).filter(|_| bytes > 0) {
             *recent = request.sample.clone();
         }
-        if self.followed.len() < FOLLOWED_MAX {
-            self.followed.entry(request.id, |other| other.id == request.id, |other| other.id).insert(request);
+        if self.tracked.len() < TRACKED_MAX {
+            self.tracked.entry(request.id, |other| other.id == request.id, |other| other.id).insert(request);
         }
     }
 
@@ -189,7 +199,7 @@ impl Meter {
             _ => {}
         }
         let id = self.id_of(connection, response.key());
-        if let Ok(entry) = self.followed.find_entry(id, |request| request.id == id) {
+        if let Ok(entry) = self.tracked.find_entry(id, |request| request.id == id) {
             let (request, _) = entry.remove();
             self.finish(now, request, response);
         }
@@ -197,20 +207,20 @@ impl Meter {
 
     fn count_events(&mut self, caller: CallerRef<'_>, bytes: usize) {
         if let Some(client) = caller.hash_without_port(self.seed) {
-            let new = || (Sample::new(&caller.to_caller(), None, "watch").into(), Counts::default());
+            let new = || (RequestSample::new(&caller.to_caller(), None, "watch").into(), Counts::default());
             self.windows[0].clients.add(client, 1, new).1.sent_bytes += bytes as u64;
         }
     }
 
     #[inline(never)]
-    fn finish(&mut self, now: Time, request: Followed, response: &ClientResponse) {
-        let Followed { client, sample, weight, arrived_at, .. } = request;
+    fn finish(&mut self, now: Time, request: TrackedRequest, response: &ClientResponse) {
+        let TrackedRequest { client, sample, weight, arrived_at, .. } = request;
         let (is_error, bytes) = match response {
             ClientResponse::Rejected { rejection, .. } => {
                 (!matches!(rejection, Rejection::NotLeader { leader: Some(_) }), 0)
             }
             ClientResponse::Written { payload, .. } | ClientResponse::Read { payload, .. } => {
-                ((self.vocabulary.is_rejection)(payload), payload.len())
+                ((self.payload_describer.is_rejection)(payload), payload.len())
             }
             ClientResponse::SnapshotBlock { payload, .. } => (false, payload.len()),
             _ => (false, 0),
@@ -240,7 +250,7 @@ impl Meter {
     /// Returns the request that probably took longest, among the followed requests that got a response since the last
     /// call. A range request ranks above any other request. Among requests of equal rank, the one with the longest
     /// reply wins.
-    pub(crate) fn take_heaviest(&mut self) -> Option<Arc<Sample>> {
+    pub(crate) fn take_heaviest_request(&mut self) -> Option<Arc<RequestSample>> {
         self.heaviest.take().map(|(sample, _)| sample)
     }
 
@@ -271,7 +281,7 @@ fn mix(hash: u64, word: u64) -> u64 {
     (product >> 64) as u64 ^ product as u64
 }
 
-fn sum<N: Clone>(current: &Sketch<(N, Counts)>, previous: &Sketch<(N, Counts)>) -> Vec<(N, Counts)> {
+fn sum<N: Clone>(current: &HeavyHitters<(N, Counts)>, previous: &HeavyHitters<(N, Counts)>) -> Vec<(N, Counts)> {
     let mut sums = BTreeMap::new();
     for (hash, (name, counts)) in current.iter().chain(previous.iter()) {
         sums.entry(hash).or_insert_with(|| (name.clone(), Counts::default())).1.add(counts);
@@ -299,29 +309,31 @@ impl Counts {
     }
 }
 
-impl Sample {
+impl RequestSample {
     /// `name` is used as the name of the operation if there is no summary.
     fn new(caller: &Caller, summary: Option<Summary<'_>>, name: &'static str) -> Self {
         let Summary { operation, key, is_range } =
             summary.unwrap_or(Summary { operation: name, key: None, is_range: false });
-        Self { caller: caller.clone(), operation, key: key.map(|key| shortened(key).into()), is_range }
+        Self { caller: caller.clone(), operation, key: key.map(|key| truncate_key(key).into()), is_range }
     }
 
-    fn of(ClientRequest { caller, body, .. }: &ClientRequest, vocabulary: &Vocabulary) -> Self {
+    fn of(ClientRequest { caller, body, .. }: &ClientRequest, payload_describer: &PayloadDescriber) -> Self {
         match body {
             // A request whose caller is the member itself is a login: the member checks a password or a token for a
             // client whose user is not known yet.
             _ if caller.borrowed().principal() == Principal::Member => Self::new(caller, None, "login"),
-            Body::Write { payload, .. } | Body::Read { payload, .. } => Self::of_payload(caller, payload, vocabulary),
-            Body::Watch { payload, .. } => Self::new(caller, (vocabulary.watch)(payload), "watch"),
+            Body::Write { payload, .. } | Body::Read { payload, .. } => {
+                Self::of_payload(caller, payload, payload_describer)
+            }
+            Body::Watch { payload, .. } => Self::new(caller, (payload_describer.watch)(payload), "watch"),
             Body::Admin(_) => Self::new(caller, None, "administration"),
-            _ => Self::of_payload(caller, b"", vocabulary),
+            _ => Self::of_payload(caller, b"", payload_describer),
         }
     }
 
     /// Describes a request by its payload. An empty payload means a request that only manages a session.
-    pub(crate) fn of_payload(caller: &Caller, payload: &[u8], vocabulary: &Vocabulary) -> Self {
-        Self::new(caller, (vocabulary.request)(payload), if payload.is_empty() { "session" } else { "unknown" })
+    pub(crate) fn of_payload(caller: &Caller, payload: &[u8], payload_describer: &PayloadDescriber) -> Self {
+        Self::new(caller, (payload_describer.request)(payload), if payload.is_empty() { "session" } else { "unknown" })
     }
 
     pub(crate) fn escaped_key(&self) -> Option<String> {
@@ -332,7 +344,7 @@ impl Sample {
     /// request is counted under the empty prefix.
     fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
         self.key.iter().flat_map(|key| {
-            let mut prefixes = key_prefixes(key).take(LEVELS_MAX);
+            let mut prefixes = key_prefixes(key).take(PREFIX_DEPTH_MAX);
             [prefixes.next().unwrap_or_default()].into_iter().chain(prefixes)
         })
     }

@@ -11,10 +11,10 @@ mod sketch;
 mod tests;
 pub(crate) mod top;
 
-pub(crate) use meter::{Meter, Sample};
+pub(crate) use meter::{Meter, RequestSample};
 
 use crate::{
-    cluster_query::{Parts, Silence},
+    cluster_query::{MemberReplies, NoReplyReason},
     protobuf::MissingMember,
 };
 use iosdb_core::{
@@ -38,7 +38,7 @@ pub struct Summary<'a> {
 /// How the bytes of a service are described in `ios top`, `ios clients` and the log of slow requests. Under load, only
 /// a sample of the requests is described.
 #[derive(Clone, Copy, Debug)]
-pub struct Vocabulary {
+pub struct PayloadDescriber {
     pub request: fn(&[u8]) -> Option<Summary<'_>>,
     pub watch: fn(&[u8]) -> Option<Summary<'_>>,
     /// Whether a reply counts as an error.
@@ -49,7 +49,7 @@ pub struct Vocabulary {
     pub watch_of_prefix: fn(&[u8]) -> Vec<u8>,
 }
 
-impl Vocabulary {
+impl PayloadDescriber {
     pub(crate) const OPAQUE: Self = Self {
         request: |_| None,
         watch: |_| None,
@@ -65,17 +65,17 @@ pub(crate) struct Viewer<'a> {
     may_monitor: bool,
     /// Tells whether the caller may perform an action.
     is_allowed: &'a dyn Fn(Action<'_>) -> bool,
-    vocabulary: Vocabulary,
+    payload_describer: PayloadDescriber,
 }
 
 impl<'a> Viewer<'a> {
     pub(crate) fn new(
         caller: CallerRef<'a>,
         is_allowed: &'a dyn Fn(Action<'_>) -> bool,
-        vocabulary: Vocabulary,
+        payload_describer: PayloadDescriber,
     ) -> Self {
         let user = caller.user().filter(|_| is_allowed(Action::Use(ClusterPermission::User)));
-        Self { user, may_monitor: is_allowed(Action::Use(ClusterPermission::Monitor)), is_allowed, vocabulary }
+        Self { user, may_monitor: is_allowed(Action::Use(ClusterPermission::Monitor)), is_allowed, payload_describer }
     }
 
     /// Whether the viewer may see the activity of `client`.
@@ -84,11 +84,11 @@ impl<'a> Viewer<'a> {
     }
 
     fn may_read(&self, key: &[u8]) -> bool {
-        (self.is_allowed)(Action::Watch(&(self.vocabulary.watch_of_key)(key)))
+        (self.is_allowed)(Action::Watch(&(self.payload_describer.watch_of_key)(key)))
     }
 
     fn may_read_prefix(&self, prefix: &[u8]) -> bool {
-        (self.is_allowed)(Action::Watch(&(self.vocabulary.watch_of_prefix)(prefix)))
+        (self.is_allowed)(Action::Watch(&(self.payload_describer.watch_of_prefix)(prefix)))
     }
 }
 
@@ -97,7 +97,7 @@ fn key_prefixes(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     (1..key.len()).filter(|index| key[*index] == b'/').map(|index| &key[..=index])
 }
 
-fn shortened(key: &[u8]) -> &[u8] {
+fn truncate_key(key: &[u8]) -> &[u8] {
     &key[..key.len().min(KEY_BYTES_MAX)]
 }
 
@@ -106,7 +106,7 @@ fn or_empty(field: Option<impl ToString>) -> String {
 }
 
 /// Keeps only the `count` items with the lowest `rank`, and sorts them by rank.
-fn keep_first<T, R: Ord>(items: &mut Vec<T>, count: usize, rank: impl Fn(&T) -> R) {
+fn keep_lowest_ranked<T, R: Ord>(items: &mut Vec<T>, count: usize, rank: impl Fn(&T) -> R) {
     if items.len() > count {
         items.select_nth_unstable_by_key(count, &rank);
         items.truncate(count);
@@ -116,14 +116,15 @@ fn keep_first<T, R: Ord>(items: &mut Vec<T>, count: usize, rank: impl Fn(&T) -> 
 
 /// Decodes each reply and passes it to `merge`, with the name of its member. Returns the members that sent no usable
 /// reply.
-pub(crate) fn decode_parts<M: Message + Default>(parts: Parts, mut merge: impl FnMut(String, M)) -> Vec<MissingMember> {
+pub(crate) fn decode_replies<M: Message + Default>(
+    parts: MemberReplies,
+    mut merge: impl FnMut(String, M),
+) -> Vec<MissingMember> {
     let mut missing = Vec::new();
     for (member, part) in parts {
-        match part.and_then(|bytes| M::decode(&bytes[..]).map_err(|_| Silence::OtherVersion)) {
+        match part.and_then(|bytes| M::decode(&bytes[..]).map_err(|_| NoReplyReason::OtherVersion)) {
             Ok(part) => merge(member.to_string(), part),
-            Err(silence) => {
-                missing.push(MissingMember { name: member.to_string(), reason: silence.reason().to_owned() })
-            }
+            Err(reason) => missing.push(MissingMember { name: member.to_string(), reason: reason.reason().to_owned() }),
         }
     }
     missing

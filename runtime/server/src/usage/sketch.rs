@@ -11,14 +11,14 @@ const BUCKETS: usize = 128;
 const BUCKET_SIZE: usize = 8;
 
 #[derive(Clone, Debug)]
-pub(super) struct Sketch<V> {
+pub(super) struct HeavyHitters<V> {
     /// Stored apart from weights and values, so that a search reads little memory.
     hashes: Vec<u64>,
     weights: Vec<u64>,
     values: Vec<Option<V>>,
 }
 
-impl<V: Clone> Default for Sketch<V> {
+impl<V: Clone> Default for HeavyHitters<V> {
     fn default() -> Self {
         let slots = BUCKETS * BUCKET_SIZE;
         Self { hashes: vec![0; slots], weights: vec![0; slots], values: vec![None; slots] }
@@ -30,7 +30,7 @@ fn bucket(hash: u64) -> std::ops::Range<usize> {
     first..first + BUCKET_SIZE
 }
 
-impl<V> Sketch<V> {
+impl<V> HeavyHitters<V> {
     /// Adds `weight` to the item with this hash, and returns the item's value. If the item is not present yet, `new`
     /// creates its value.
     #[inline]
@@ -64,8 +64,8 @@ mod tests {
     use super::*;
     use iosdb_core::service::hash_words;
 
-    fn counted(stream: impl Iterator<Item = u64>) -> Sketch<u64> {
-        let mut sketch = Sketch::default();
+    fn counted(stream: impl Iterator<Item = u64>) -> HeavyHitters<u64> {
+        let mut sketch = HeavyHitters::default();
         stream.for_each(|hash| *sketch.add(hash, 1, || 0) += 1);
         sketch
     }

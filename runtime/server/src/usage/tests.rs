@@ -10,8 +10,8 @@ use iosdb_gateway::messages::iospb::{TopResponse, Traffic};
 use iosdb_store::{Keys, Operation, Reply, encode};
 
 /// Decodes the store's requests, which these tests use as examples.
-const VOCABULARY: Vocabulary =
-    Vocabulary { request: summarize, is_rejection: Reply::is_rejection, ..Vocabulary::OPAQUE };
+const STORE_DESCRIBER: PayloadDescriber =
+    PayloadDescriber { request: summarize, is_rejection: Reply::is_rejection, ..PayloadDescriber::OPAQUE };
 
 fn summarize(request: &[u8]) -> Option<Summary<'_>> {
     let iosdb_store::Summary { operation, keys } = iosdb_store::Summary::of_request(request)?;
@@ -29,7 +29,7 @@ fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>,
     let caller = Caller::from_address(([10, 0, 0, 7], port).into()).with_user(user).unwrap();
     let body = Body::Read { mode: ReadMode::Leader, payload: encode(&[operation]).unwrap() };
     let connection = ConnectionId(port.into());
-    let request = ClientRequest::new(1, body).by(caller);
+    let request = ClientRequest::new(1, body).with_caller(caller);
     meter.count_request(connection, &request);
     let response = match rejection {
         Some(rejection) => ClientResponse::Rejected { request: request.key(), rejection },
@@ -41,14 +41,14 @@ fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>,
 /// The merged result of a cluster in which each member reports the counts of `meter`. The result has rates per minute,
 /// so at 6 s they are ten times the counts.
 fn top_of(meter: &mut Meter, now: Time, member_count: u8) -> TopResponse {
-    let part = top::part(&meter.totals(now), &Viewer::new(CallerRef::default(), &|_| true, VOCABULARY));
+    let part = top::encode_reply(&meter.totals(now), &Viewer::new(CallerRef::default(), &|_| true, STORE_DESCRIBER));
     let parts = (0..member_count).map(|id| (NodeId(id), Ok(part.clone()))).collect();
     TopResponse::decode(&top::merge(parts)[..]).unwrap()
 }
 
 #[test]
 fn connections_and_members_add_up_and_old_requests_are_forgotten() {
-    let meter = &mut Meter::new(at(0), 1, VOCABULARY);
+    let meter = &mut Meter::new(at(0), 1, STORE_DESCRIBER);
     let rejections = [None, Some(Rejection::OVERLOADED), Some(Rejection::NotLeader { leader: Some(NodeId(1)) })];
     (1..)
         .zip(rejections)
@@ -75,7 +75,7 @@ fn connections_and_members_add_up_and_old_requests_are_forgotten() {
 
 #[test]
 fn a_flood_is_estimated_and_a_quiet_client_beside_it_is_exact() {
-    let meter = &mut Meter::new(at(0), 1, VOCABULARY);
+    let meter = &mut Meter::new(at(0), 1, STORE_DESCRIBER);
     for number in 0..64_000 {
         let key = format!("jobs/{number}/state");
         let rejection = (number % 2 == 0).then_some(Rejection::OVERLOADED);
@@ -91,10 +91,10 @@ fn a_flood_is_estimated_and_a_quiet_client_beside_it_is_exact() {
 
 #[test]
 fn a_range_request_counts_as_the_heaviest_request() {
-    let meter = &mut Meter::new(at(0), 1, VOCABULARY);
+    let meter = &mut Meter::new(at(0), 1, STORE_DESCRIBER);
     for operation in [Operation::get(b"a"), Operation::count(Keys::From(b"b\n")), Operation::get(b"c")] {
         serve(meter, ("ada", 1), operation, None);
     }
-    assert_eq!(meter.take_heaviest().unwrap().escaped_key().unwrap(), r"b\n");
-    assert!(meter.take_heaviest().is_none());
+    assert_eq!(meter.take_heaviest_request().unwrap().escaped_key().unwrap(), r"b\n");
+    assert!(meter.take_heaviest_request().is_none());
 }

@@ -1,12 +1,12 @@
 //! The data of `ios top`: the busiest clients and key prefixes.
 
 use super::{
-    KEY_BYTES_MAX, Sample, Viewer, decode_parts, keep_first, key_prefixes,
+    KEY_BYTES_MAX, RequestSample, Viewer, decode_replies, keep_lowest_ranked, key_prefixes,
     meter::{Counts, Totals},
     or_empty,
 };
 use crate::{
-    cluster_query::Parts,
+    cluster_query::MemberReplies,
     protobuf::{TopClient, TopPrefix, TopResponse, Traffic},
 };
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 const ROWS_MAX: usize = 200;
 
 /// This member's encoded reply to the cluster-wide query, with only the rows that `viewer` may see.
-pub(crate) fn part(Totals { period, clients, prefixes }: &Totals, viewer: &Viewer<'_>) -> Vec<u8> {
+pub(crate) fn encode_reply(Totals { period, clients, prefixes }: &Totals, viewer: &Viewer<'_>) -> Vec<u8> {
     let clients = clients.iter().filter(|(recent, _)| viewer.may_see(recent.caller.borrowed()));
     let clients = clients.map(|(recent, counts)| client(recent, rates(counts, *period), viewer));
     let prefixes = prefixes.iter().filter(|(prefix, _)| viewer.may_read_prefix(prefix));
@@ -28,10 +28,10 @@ pub(crate) fn part(Totals { period, clients, prefixes }: &Totals, viewer: &Viewe
 }
 
 /// Adds up the replies of all members, and returns the encoded result.
-pub(crate) fn merge(parts: Parts) -> Vec<u8> {
+pub(crate) fn merge(parts: MemberReplies) -> Vec<u8> {
     let mut clients = BTreeMap::new();
     let mut prefixes = BTreeMap::<Bytes, Traffic>::new();
-    let missing = decode_parts(parts, |member, part: TopResponse| {
+    let missing = decode_replies(parts, |member, part: TopResponse| {
         for client in part.clients {
             let name = (client.user.clone(), client.address.clone(), client.program.clone());
             let sum = clients.entry(name).or_insert_with(|| TopClient { traffic: None, ..client.clone() });
@@ -60,8 +60,8 @@ pub(crate) fn merge(parts: Parts) -> Vec<u8> {
 }
 
 fn encode_busiest(mut response: TopResponse) -> Vec<u8> {
-    keep_first(&mut response.clients, ROWS_MAX, |client| rank(client.traffic));
-    keep_first(&mut response.prefixes, ROWS_MAX, |prefix| rank(prefix.traffic));
+    keep_lowest_ranked(&mut response.clients, ROWS_MAX, |client| rank(client.traffic));
+    keep_lowest_ranked(&mut response.prefixes, ROWS_MAX, |prefix| rank(prefix.traffic));
     response.encode_to_vec()
 }
 
@@ -71,7 +71,7 @@ fn rank(traffic: Option<Traffic>) -> Reverse<Option<(u64, u64)>> {
 }
 
 /// The row of one client. `recent` is one of the client's recent requests.
-fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
+fn client(recent: &RequestSample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
     let caller = recent.caller.borrowed();
     // A key of `KEY_BYTES_MAX` bytes may have been truncated. The real key is then unknown, so the viewer needs the
     // permission to read all keys with that prefix.

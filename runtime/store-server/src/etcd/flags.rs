@@ -1,6 +1,6 @@
 //! Reads the values of etcd's flags from a command line, from environment variables or from a YAML file.
 
-use super::table::{Flag, Treatment};
+use super::table::{Flag, FlagSupport};
 use iosdb_config::{ConfigError, closest_name, read_file};
 use iosdb_core::Nanos;
 use std::{collections::BTreeMap, path::Path, str::FromStr, time::Duration};
@@ -40,14 +40,15 @@ impl Flags {
             }
         }
         flags.read_arguments(arguments)?;
-        if flags.is_on("help") || flags.is_on("h") || flags.is_on("version") {
+        if flags.is_enabled("help") || flags.is_enabled("h") || flags.is_enabled("version") {
             return Ok(flags);
         }
         if let Some(path) = flags.values.remove("config-file") {
             flags = Self::from_yaml(&path.text, &read_file(Path::new(&path.text))?)?;
             flags.values.insert("config-file", path);
         }
-        match Flag::all().find(|flag| flag.treatment == Treatment::Rejected && flags.text(flag.name) != flag.default) {
+        match Flag::all().find(|flag| flag.treatment == FlagSupport::Rejected && flags.text(flag.name) != flag.default)
+        {
             Some(flag) => Err(flags.error(flag.name, format!("Ios does not support this. {}", flag.description))),
             None => Ok(flags),
         }
@@ -85,7 +86,7 @@ impl Flags {
     /// Reads one mapping of the YAML file. `section` is its key, which is empty at the top level.
     fn read_section(&mut self, path: &str, section: &str, entries: &Yaml) -> Result<(), ConfigError> {
         for (key, value) in entries.as_hash().ok_or_else(|| error(path, "expected lines such as `name: value`"))? {
-            let key = scalar(key).unwrap_or_default();
+            let key = yaml_scalar(key).unwrap_or_default();
             let source = format!("{path}: {key}");
             let name = match (section, key.starts_with("allowed-")) {
                 ("", _) if value.is_hash() => {
@@ -100,7 +101,7 @@ impl Flags {
                 _ => String::new(),
             };
             let items: Option<Vec<_>> =
-                value.as_vec().map_or(std::slice::from_ref(value), |list| list).iter().map(scalar).collect();
+                value.as_vec().map_or(std::slice::from_ref(value), |list| list).iter().map(yaml_scalar).collect();
             match (Flag::find(&name), items.map(|items| items.join(","))) {
                 (Some(flag), Some(text)) => self.set(flag, &text, &source)?,
                 (Some(_), None) => return Err(error(&source, "expected a value or a list of values")),
@@ -126,24 +127,24 @@ impl Flags {
 
     /// Returns a log line for each flag that is set but has no effect.
     pub fn ignored_flag_messages(&self) -> impl Iterator<Item = String> {
-        let flags = Flag::all().filter(|flag| flag.treatment == Treatment::Needless);
+        let flags = Flag::all().filter(|flag| flag.treatment == FlagSupport::Ignored);
         flags.filter_map(|flag| {
             Some(format!("{} has no effect. {}", self.values.get(flag.name)?.source, flag.description))
         })
     }
 
     /// Returns the value of the flag if the user has set it.
-    pub fn given(&self, name: &str) -> Option<&str> {
+    pub fn explicit_value(&self, name: &str) -> Option<&str> {
         debug_assert!(Flag::find(name).is_some(), "{name} is not in the table");
         self.values.get(name).map(|value| &*value.text)
     }
 
     /// Returns the value of the flag, or its default.
     pub fn text(&self, name: &str) -> &str {
-        self.given(name).unwrap_or_else(|| Flag::find(name).expect("the flag is in the table").default)
+        self.explicit_value(name).unwrap_or_else(|| Flag::find(name).expect("the flag is in the table").default)
     }
 
-    pub fn is_on(&self, name: &str) -> bool {
+    pub fn is_enabled(&self, name: &str) -> bool {
         self.text(name) == "true"
     }
 
@@ -151,7 +152,7 @@ impl Flags {
         self.text(name).split(',').map(str::trim).filter(|item| !item.is_empty())
     }
 
-    pub(super) fn strings(&self, name: &str) -> Vec<String> {
+    pub(super) fn string_list(&self, name: &str) -> Vec<String> {
         self.list(name).map(String::from).collect()
     }
 
@@ -179,7 +180,7 @@ impl Flags {
     }
 }
 
-fn scalar(value: &Yaml) -> Option<String> {
+fn yaml_scalar(value: &Yaml) -> Option<String> {
     match value {
         Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
         Yaml::Integer(number) => Some(number.to_string()),

@@ -38,14 +38,14 @@ impl Flags {
             has_stderr: outputs().any(is_stderr),
             has_stdout: outputs().any(|output| output == "stdout"),
             files: outputs().filter(|output| !is_stderr(output) && *output != "stdout").map(PathBuf::from).collect(),
-            rotation: self.is_on("enable-log-rotation").then(|| self.rotation()).transpose()?,
+            rotation: self.is_enabled("enable-log-rotation").then(|| self.rotation()).transpose()?,
         })
     }
 
     fn rotation(&self) -> Result<Rotation, ConfigError> {
         const FLAG: &str = "log-rotation-config-json";
-        let settings: serde_json::Map<_, _> =
-            serde_json::from_str(self.given(FLAG).unwrap_or("{}")).map_err(|reason| self.error(FLAG, reason))?;
+        let settings: serde_json::Map<_, _> = serde_json::from_str(self.explicit_value(FLAG).unwrap_or("{}"))
+            .map_err(|reason| self.error(FLAG, reason))?;
         let limit = |name: &str| match settings.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)) {
             None => Ok(None),
             Some((_, value)) => match value.as_u64().and_then(|number| u32::try_from(number).ok()) {

@@ -68,7 +68,7 @@ impl fmt::Display for InitialCluster {
     }
 }
 
-const ADVERTISED: &str = "initial-advertise-peer-urls";
+const ADVERTISED_PEER_URLS_FLAG: &str = "initial-advertise-peer-urls";
 
 impl Flags {
     /// This member, as `--name` and `--initial-advertise-peer-urls` describe it.
@@ -77,9 +77,9 @@ impl Flags {
         if name.contains([',', '=']) {
             return Err(self.error("name", "must contain neither a comma nor an equals sign"));
         }
-        let entries: Vec<_> = self.list(ADVERTISED).map(|url| format!("{name}={url}")).collect();
+        let entries: Vec<_> = self.list(ADVERTISED_PEER_URLS_FLAG).map(|url| format!("{name}={url}")).collect();
         let single_member: InitialCluster =
-            entries.join(",").parse().map_err(|reason| self.error(ADVERTISED, reason))?;
+            entries.join(",").parse().map_err(|reason| self.error(ADVERTISED_PEER_URLS_FLAG, reason))?;
         Ok(single_member.0[&NodeId(0)].clone())
     }
 
@@ -87,7 +87,7 @@ impl Flags {
     pub fn initial_cluster(&self) -> Result<(NodeId, InitialCluster), ConfigError> {
         let own = self.own_peer()?;
         let error = |reason: String| self.error("initial-cluster", reason);
-        let Some(text) = self.given("initial-cluster") else {
+        let Some(text) = self.explicit_value("initial-cluster") else {
             return Ok((NodeId(0), InitialCluster([(NodeId(0), own)].into())));
         };
         let cluster: InitialCluster = text.parse().map_err(error)?;
@@ -114,12 +114,12 @@ impl Flags {
                 .choice("initial-cluster-state", &[("new", WhenEmpty::Bootstrap), ("existing", WhenEmpty::Join)])?,
             is_first_start: false,
             first_members: self
-                .given("initial-cluster")
+                .explicit_value("initial-cluster")
                 .and(self.initial_cluster().ok())
                 .map(|(id, cluster)| format!("{id} {cluster}")),
-            token: self.given(TOKEN).map(String::from),
+            token: self.explicit_value(TOKEN).map(String::from),
             default_token: Some(self.text(TOKEN).to_owned()),
-            forces_new_cluster: self.is_on("force-new-cluster"),
+            forces_new_cluster: self.is_enabled("force-new-cluster"),
         })
     }
 }

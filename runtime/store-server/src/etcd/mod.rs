@@ -18,7 +18,7 @@ pub use ports::{AutoTls, Ports};
 pub use table::help;
 
 use iosdb_config::{
-    ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, single_member_file, variables,
+    ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, env_vars, single_member_file,
 };
 use iosdb_core::{Addresses, Configuration, ConfigurationSpec, Nanos, NodeId, message::is_wildcard};
 use iosdb_gateway::BCRYPT_COSTS;
@@ -35,7 +35,7 @@ const PROGRESS_INTERVAL_DEFAULT: Nanos = Nanos::secs(600);
 impl Flags {
     /// The data directory.
     pub fn data(&self) -> PathBuf {
-        self.given("data-dir").map_or_else(|| format!("{}.etcd", self.text("name")).into(), PathBuf::from)
+        self.explicit_value("data-dir").map_or_else(|| format!("{}.etcd", self.text("name")).into(), PathBuf::from)
     }
 
     /// The configuration of the member `id` of `cluster`, apart from its [`Flags::ports`].
@@ -50,7 +50,7 @@ impl Flags {
             file.members.push(MemberConfig { id: *member, peer: peer.address(), ..MemberConfig::default() });
             file.options.addresses.insert(*member, self.addresses(peer, *member == id)?);
         }
-        if variables().iter().all(|(name, _)| name != REQUEST_BYTES_VARIABLE) {
+        if env_vars().iter().all(|(name, _)| name != REQUEST_BYTES_VARIABLE) {
             raise_request_limit(&mut file, self.number("max-request-bytes")?);
         }
         // If the settings do not fit into the member's resources, the error is reported later, when the member starts.
@@ -69,8 +69,9 @@ impl Flags {
         let lowered = granted
             .into_iter()
             .filter(|(flag, value)| self.number(flag).is_ok_and(|requested: u64| requested > *value));
-        let v2 = self.is_on("enable-v2").then(|| self.error("enable-v2", "clients of version 2 will fail"));
-        let wal = self.given("wal-dir").map(|_| self.error("wal-dir", "stays unused: the journal is in --data-dir"));
+        let v2 = self.is_enabled("enable-v2").then(|| self.error("enable-v2", "clients of version 2 will fail"));
+        let wal =
+            self.explicit_value("wal-dir").map(|_| self.error("wal-dir", "stays unused: the journal is in --data-dir"));
         lowered
             .map(|(flag, value)| self.error(flag, format!("lowered to {value}; see `ios etcd --help`")))
             .chain(v2)
@@ -82,7 +83,7 @@ impl Flags {
     /// Returns the addresses of `peer`. Client URLs are known only for this member: it learns those of the other
     /// members when they connect.
     fn addresses(&self, peer: &Peer, is_own: bool) -> Result<Addresses, ConfigError> {
-        const ADVERTISED: &str = "advertise-client-urls";
+        const ADVERTISED_PEER_URLS_FLAG: &str = "advertise-client-urls";
         let mut addresses = Addresses {
             peer: Some(peer.address()).filter(|address| !is_wildcard(address)),
             name: Some(peer.name.clone()),
@@ -90,15 +91,17 @@ impl Flags {
             ..Addresses::default()
         };
         if is_own {
-            if self.given("listen-client-urls").is_some()
-                && self.given(ADVERTISED).or(self.given("config-file")).is_none()
+            if self.explicit_value("listen-client-urls").is_some()
+                && self.explicit_value(ADVERTISED_PEER_URLS_FLAG).or(self.explicit_value("config-file")).is_none()
             {
-                return Err(self.error(ADVERTISED, "is needed with --listen-client-urls"));
+                return Err(self.error(ADVERTISED_PEER_URLS_FLAG, "is needed with --listen-client-urls"));
             }
-            let reachable =
-                self.urls(ADVERTISED)?.into_iter().find(|port| !port.is_unix && !is_wildcard(&port.address));
+            let reachable = self
+                .urls(ADVERTISED_PEER_URLS_FLAG)?
+                .into_iter()
+                .find(|port| !port.is_unix && !is_wildcard(&port.address));
             addresses.client = reachable.map(|port| port.address);
-            addresses.client_urls = self.strings(ADVERTISED);
+            addresses.client_urls = self.string_list(ADVERTISED_PEER_URLS_FLAG);
         }
         if !addresses.are_valid() {
             return Err(self.error("name", format!("the name and URLs of {:?} are too long or unprintable", peer.name)));
@@ -135,10 +138,10 @@ impl Flags {
             ("bcrypt-cost", "IOS_NODE_BCRYPT_COST", self.bcrypt_cost()?.to_string()),
             (RETENTION, "IOS_NODE_HISTORY_TIME", time.to_string()),
         ];
-        if self.is_on("unsafe-no-fsync") {
+        if self.is_enabled("unsafe-no-fsync") {
             settings.push(("unsafe-no-fsync", "IOS_UNSAFE_PERSISTENCE", "none".to_owned()));
         }
-        let mut variables = variables();
+        let mut variables = env_vars();
         if let Some((name, _)) =
             variables.iter().find(|variable| variable.0.starts_with("IOS_TLS_") || variable.0 == "IOS_NODE_REPLACE")
         {

@@ -30,7 +30,7 @@ pub enum AutoTls {
     Peers,
 }
 
-type Generate<'a> = &'a dyn Fn(AutoTls) -> Result<GeneratedPair, String>;
+type GenerateCertificate<'a> = &'a dyn Fn(AutoTls) -> Result<GeneratedPair, String>;
 
 const CLIENT_CHECKS: [&str; 3] = ["client-cert-auth", "client-crl-file", "client-cert-allowed-hostname"];
 const PEER_CHECKS: [&str; 4] =
@@ -56,21 +56,21 @@ pub(super) fn parse_url(url: &str) -> Result<Port, String> {
 impl Flags {
     /// Translates the flags for ports and TLS. `needs_peer_tls` says whether any member's peer URL requires TLS; the
     /// URLs that this member listens on are checked here. `generate` creates self-signed certificates.
-    pub fn ports(&self, needs_peer_tls: bool, generate: Generate<'_>) -> Result<Ports, ConfigError> {
+    pub fn ports(&self, needs_peer_tls: bool, generate: GenerateCertificate<'_>) -> Result<Ports, ConfigError> {
         let (etcd, metrics) = self.client_ports()?;
         let peers = self.listen_ports("listen-peer-urls")?;
         let has_tls = etcd.iter().chain(&metrics).any(|port| port.scheme != Scheme::Plaintext);
-        if let Some(name) = self.first_set(&CLIENT_CHECKS).filter(|_| !has_tls) {
+        if let Some(name) = self.first_set_flag(&CLIENT_CHECKS).filter(|_| !has_tls) {
             return Err(self.error(name, "would check nobody without TLS; use https:// URLs, or remove the flag"));
         }
         let tls = has_tls.then(|| self.client_tls(generate)).transpose()?;
         let wants_peer_tls = needs_peer_tls
             || peers.iter().any(|port| port.scheme == Scheme::Tls)
-            || self.first_set(&["peer-cert-file", "peer-auto-tls"]).is_some();
+            || self.first_set_flag(&["peer-cert-file", "peer-auto-tls"]).is_some();
         let peer_tls = wants_peer_tls.then(|| self.peer_tls(&peers, generate)).transpose()?;
         let mut warnings = Vec::from_iter(self.check_peer_ports(&peers, peer_tls.as_ref())?);
         for (flag, tls) in [("auto-tls", &tls), ("peer-auto-tls", &peer_tls)] {
-            warnings.extend(tls.as_ref().filter(|_| self.is_on(flag)).map(|tls| match tls.generated {
+            warnings.extend(tls.as_ref().filter(|_| self.is_enabled(flag)).map(|tls| match tls.generated {
                 Some(_) => self.error(flag, "this encrypts connections, but identifies nobody"),
                 None => self.error(flag, "has no effect, because a certificate is given"),
             }));
@@ -82,13 +82,13 @@ impl Flags {
         if !self.own_peer()?.is_https() && peers.iter().all(|port| port.scheme == Scheme::Tls) {
             warnings.push(self.error("initial-advertise-peer-urls", "is http, but --listen-peer-urls requires TLS"));
         }
-        if let Some(name) = self.first_set(&CLIENT_CHECKS) {
+        if let Some(name) = self.first_set_flag(&CLIENT_CHECKS) {
             let unchecked = etcd.iter().filter(|port| port.scheme != Scheme::Tls);
             warnings.extend(
                 unchecked.map(|port| self.error(name, format!("checks nobody at {} without TLS", port.address))),
             );
         }
-        if self.given("cors").is_some() && self.list("cors").any(|origin| origin == "*") {
+        if self.explicit_value("cors").is_some() && self.list("cors").any(|origin| origin == "*") {
             warnings.push(self.error("cors", "`*` lets no page of another site in; list the origins"));
         }
         let clients = ClientPorts { etcd, metrics, tls, ..ClientPorts::default() };
@@ -99,8 +99,8 @@ impl Flags {
         let allows_any_host = self.list("host-whitelist").any(|host| host == "*");
         HttpRules {
             origins: self.list("cors").filter(|origin| *origin != "*").map(String::from).collect(),
-            plaintext_hosts: if allows_any_host { Vec::new() } else { self.strings("host-whitelist") },
-            is_monitoring_only: !self.is_on("enable-grpc-gateway"),
+            plaintext_hosts: if allows_any_host { Vec::new() } else { self.string_list("host-whitelist") },
+            is_monitoring_only: !self.is_enabled("enable-grpc-gateway"),
             ..HttpRules::default()
         }
     }
@@ -111,23 +111,25 @@ impl Flags {
         let mut metrics = self.listen_ports("listen-metrics-urls")?;
         // With the gRPC gateway off, etcd serves no keys at its HTTP URLs, so users may run them without TLS. They must
         // then serve only health checks and metrics in Ios too.
-        let for_http = if self.is_on("enable-grpc-gateway") { &mut etcd } else { &mut metrics };
+        let for_http = if self.is_enabled("enable-grpc-gateway") { &mut etcd } else { &mut metrics };
         for_http.extend(self.listen_ports("listen-client-http-urls")?);
         Ok((merge(etcd), merge(metrics)))
     }
 
     /// Returns the first of these flags that is set to something other than `false`.
-    fn first_set<'a>(&self, names: &[&'a str]) -> Option<&'a str> {
-        names.iter().copied().find(|name| self.given(name).is_some_and(|value| value != "false"))
+    fn first_set_flag<'a>(&self, names: &[&'a str]) -> Option<&'a str> {
+        names.iter().copied().find(|name| self.explicit_value(name).is_some_and(|value| value != "false"))
     }
 
     /// Handles flags that request peer authentication while some port would not authenticate peers. That is a warning
     /// if all such ports are local (loopback or Unix sockets), and otherwise an error.
     fn check_peer_ports(&self, ports: &[Port], tls: Option<&TlsSettings>) -> Result<Option<ConfigError>, ConfigError> {
         let has_tls_port = ports.iter().any(|port| port.scheme == Scheme::Tls);
-        let authority = self.first_set(&["peer-trusted-ca-file"]).filter(|_| has_tls_port);
+        let authority = self.first_set_flag(&["peer-trusted-ca-file"]).filter(|_| has_tls_port);
         let has_authority = tls.is_some_and(|tls| tls.ca.is_some());
-        let Some(name) = self.first_set(&PEER_CHECKS).or(authority.filter(|_| !has_authority)) else { return Ok(None) };
+        let Some(name) = self.first_set_flag(&PEER_CHECKS).or(authority.filter(|_| !has_authority)) else {
+            return Ok(None);
+        };
         if has_tls_port && tls.is_some_and(|tls| tls.ca.is_none() && tls.generated.is_none()) {
             return Err(self.error("peer-trusted-ca-file", "is needed to check the certificates of members"));
         }
@@ -165,9 +167,9 @@ impl Flags {
         Ok(ports)
     }
 
-    fn client_tls(&self, generate: Generate<'_>) -> Result<TlsSettings, ConfigError> {
-        let ca = self.given("trusted-ca-file").map(PathBuf::from);
-        if ca.is_none() && self.first_set(&CLIENT_CHECKS).is_some() {
+    fn client_tls(&self, generate: GenerateCertificate<'_>) -> Result<TlsSettings, ConfigError> {
+        let ca = self.explicit_value("trusted-ca-file").map(PathBuf::from);
+        if ca.is_none() && self.first_set_flag(&CLIENT_CHECKS).is_some() {
             return Err(self.error("trusted-ca-file", "is needed to check the certificates of clients"));
         }
         let generate = || {
@@ -181,37 +183,37 @@ impl Flags {
         };
         Ok(TlsSettings {
             ca,
-            revoked: self.given("client-crl-file").map(PathBuf::from),
+            revoked: self.explicit_value("client-crl-file").map(PathBuf::from),
             revokes_for_all_issuers: true,
-            allowed_hosts: self.strings("client-cert-allowed-hostname"),
-            ignores_common_names: !self.is_on("client-cert-auth"),
+            allowed_hosts: self.string_list("client-cert-allowed-hostname"),
+            ignores_common_names: !self.is_enabled("client-cert-auth"),
             ..self.own_certificate("", generate)?
         })
     }
 
-    fn peer_tls(&self, ports: &[Port], generate: Generate<'_>) -> Result<TlsSettings, ConfigError> {
+    fn peer_tls(&self, ports: &[Port], generate: GenerateCertificate<'_>) -> Result<TlsSettings, ConfigError> {
         const DIALING: [&str; 2] = ["peer-client-cert-file", "peer-client-key-file"];
         let own = self.own_certificate("peer-", || {
             generate(AutoTls::Peers).map_err(|reason| self.error("peer-auto-tls", reason))
         })?;
         // No authority has signed the generated certificates of the other members.
-        let ca = self.given("peer-trusted-ca-file").filter(|_| own.generated.is_none()).map(PathBuf::from);
-        let dialing_pair = match self.first_set(&DIALING).filter(|_| own.generated.is_none()) {
+        let ca = self.explicit_value("peer-trusted-ca-file").filter(|_| own.generated.is_none()).map(PathBuf::from);
+        let dialing_pair = match self.first_set_flag(&DIALING).filter(|_| own.generated.is_none()) {
             Some(_) => Some([self.tls_file(DIALING[0])?, self.tls_file(DIALING[1])?]),
             None => None,
         };
         let rules = PeerRules {
-            names: self.strings("peer-cert-allowed-cn"),
+            names: self.string_list("peer-cert-allowed-cn"),
             dialing_pair,
-            ignores_hosts_of_callers: self.is_on("peer-skip-client-san-verification"),
+            ignores_hosts_of_callers: self.is_enabled("peer-skip-client-san-verification"),
             is_anonymous: ca.is_none(),
-            plaintext: self.plaintext(ports)?,
+            plaintext: self.plaintext_policy(ports)?,
         };
         Ok(TlsSettings {
             ca,
-            revoked: self.given("peer-crl-file").map(PathBuf::from),
+            revoked: self.explicit_value("peer-crl-file").map(PathBuf::from),
             revokes_for_all_issuers: true,
-            allowed_hosts: self.strings("peer-cert-allowed-hostname"),
+            allowed_hosts: self.string_list("peer-cert-allowed-hostname"),
             peers: Some(rules),
             ..own
         })
@@ -220,13 +222,13 @@ impl Flags {
     /// Decides which peers may be dialed without TLS. Either side may open a link. So a member that has moved to TLS
     /// lets the plaintext members dial it, and an old `http` URL cannot downgrade it to plaintext. A joining member
     /// must dial, so it uses the `http` URLs in `--initial-cluster` if that list has its own `https` URL.
-    fn plaintext(&self, ports: &[Port]) -> Result<Plaintext, ConfigError> {
+    fn plaintext_policy(&self, ports: &[Port]) -> Result<Plaintext, ConfigError> {
         if !self.own_peer()?.is_https() && ports.iter().any(|port| port.scheme == Scheme::Plaintext) {
             return Ok(Plaintext::Anywhere);
         }
         Ok(match self.initial_cluster() {
             Ok((id, InitialCluster(listed))) if listed[&id].is_https() => {
-                Plaintext::At(listed.values().filter(|peer| !peer.is_https()).map(|peer| peer.address()).collect())
+                Plaintext::ToPeers(listed.values().filter(|peer| !peer.is_https()).map(|peer| peer.address()).collect())
             }
             _ => Plaintext::Nowhere,
         })
@@ -241,7 +243,7 @@ impl Flags {
     ) -> Result<TlsSettings, ConfigError> {
         let [certificate, key, automatic] = ["cert-file", "key-file", "auto-tls"].map(|name| format!("{prefix}{name}"));
         let settings = TlsSettings { disabled_suites: self.disabled_suites()?, ..TlsSettings::default() };
-        if self.is_on(&automatic) && self.first_set(&[&certificate, &key]).is_none() {
+        if self.is_enabled(&automatic) && self.first_set_flag(&[&certificate, &key]).is_none() {
             let certificate = format!("the certificate of --{automatic}").into();
             let key = format!("the key of --{automatic}").into();
             return Ok(TlsSettings { certificate, key, generated: Some(generate()?), ..settings });
@@ -250,7 +252,7 @@ impl Flags {
     }
 
     fn tls_file(&self, name: &str) -> Result<PathBuf, ConfigError> {
-        self.given(name).map(PathBuf::from).ok_or_else(|| self.error(name, "is needed for a URL with TLS"))
+        self.explicit_value(name).map(PathBuf::from).ok_or_else(|| self.error(name, "is needed for a URL with TLS"))
     }
 
     /// Returns the cipher suites that the flags exclude. As in Go, `cipher-suites` does not apply to TLS 1.3, and the
@@ -260,7 +262,7 @@ impl Flags {
         let versions = version("tls-min-version")?..=version("tls-max-version")?;
         let is_listed = |suite: &str| {
             let names_suite = |name: &str| matches!(suite.strip_prefix(name), Some("" | "_SHA256"));
-            self.given("cipher-suites").is_none() || self.list("cipher-suites").any(names_suite)
+            self.explicit_value("cipher-suites").is_none() || self.list("cipher-suites").any(names_suite)
         };
         let (enabled, disabled): (Vec<_>, _) = cipher_suites().partition(|suite| match suite.starts_with("TLS13_") {
             true => versions.contains(&3),

@@ -1,13 +1,13 @@
 //! Every flag of etcd 3.5 to 3.7, and what Ios does with it. The table drives the parser, `--help` and
 //! `docs/reference/etcd-flags.md`.
 
-use Treatment::{Honoured, Needless, Rejected};
+use FlagSupport::{Ignored, Rejected, Supported};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Treatment {
-    Honoured,
+pub(super) enum FlagSupport {
+    Supported,
     /// The flag is accepted but has no effect, and the log says so.
-    Needless,
+    Ignored,
     /// The flag is an error, unless it has its default value. An unsupported flag that restricts access must be
     /// rejected and never ignored.
     Rejected,
@@ -16,82 +16,82 @@ pub(super) enum Treatment {
 /// Each row has a treatment, a space-separated list of flags, and their description. Each flag is `name` or
 /// `name=default`. A flag with the default `true` or `false` needs no value.
 #[rustfmt::skip]
-pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
-    (Honoured, "name=default data-dir", "The directory is `NAME.etcd` by default"),
-    (Honoured, "wal-dir",
+pub(super) const TABLE: &[(FlagSupport, &str, &str)] = &[
+    (Supported, "name=default data-dir", "The directory is `NAME.etcd` by default"),
+    (Supported, "wal-dir",
         "The journal stays in `--data-dir`. A WAL of etcd in this directory counts as the data of etcd"),
-    (Honoured, "initial-cluster-token=etcd-cluster",
+    (Supported, "initial-cluster-token=etcd-cluster",
         "Stored at a bootstrap or restore, and inherited by joiners. Members with another token are ignored"),
-    (Honoured, "force-new-cluster=false",
+    (Supported, "force-new-cluster=false",
         "Like `ios recover takeover` with any loss accepted. It acts only if the previous start lacked it"),
-    (Honoured, "config-file", "A YAML file, which replaces all other flags and `ETCD_` variables"),
-    (Honoured, "listen-client-urls=http://localhost:2379 listen-client-http-urls",
+    (Supported, "config-file", "A YAML file, which replaces all other flags and `ETCD_` variables"),
+    (Supported, "listen-client-urls=http://localhost:2379 listen-client-http-urls",
         "Each URL serves gRPC, HTTP and the commands of `ios`. The schemes are `http`, `https`, `unix` and `unixs`. \
         One address may have two"),
-    (Honoured, "listen-metrics-urls", "These serve only health checks and metrics"),
-    (Honoured, "advertise-client-urls=http://localhost:2379", "The member list shows them as given"),
-    (Honoured, "listen-peer-urls=http://localhost:2380 initial-advertise-peer-urls=http://localhost:2380",
+    (Supported, "listen-metrics-urls", "These serve only health checks and metrics"),
+    (Supported, "advertise-client-urls=http://localhost:2379", "The member list shows them as given"),
+    (Supported, "listen-peer-urls=http://localhost:2380 initial-advertise-peer-urls=http://localhost:2380",
         "Members connect to the first advertised URL"),
-    (Honoured, "initial-cluster initial-cluster-state=new",
+    (Supported, "initial-cluster initial-cluster-state=new",
         "With `new`, an empty directory bootstraps a cluster. With `existing`, it joins one"),
-    (Honoured, "cert-file key-file trusted-ca-file client-crl-file client-cert-allowed-hostname",
+    (Supported, "cert-file key-file trusted-ca-file client-crl-file client-cert-allowed-hostname",
         "TLS for clients. With an authority, each client needs a certificate"),
-    (Honoured, "client-cert-auth=false", "The common name of a client's certificate is its user"),
-    (Honoured, "peer-cert-file peer-key-file peer-trusted-ca-file peer-client-cert-auth=false peer-crl-file \
+    (Supported, "client-cert-auth=false", "The common name of a client's certificate is its user"),
+    (Supported, "peer-cert-file peer-key-file peer-trusted-ca-file peer-client-cert-auth=false peer-crl-file \
         peer-cert-allowed-cn peer-cert-allowed-hostname", "TLS between members. With an authority it is always mutual"),
-    (Honoured, "peer-client-cert-file peer-client-key-file", "The certificate with which a member dials"),
-    (Honoured, "peer-skip-client-san-verification=false",
+    (Supported, "peer-client-cert-file peer-client-key-file", "The certificate with which a member dials"),
+    (Supported, "peer-skip-client-san-verification=false",
         "The certificate of a member that calls need not be valid for the host of its URL"),
-    (Honoured, "auto-tls=false peer-auto-tls=false self-signed-cert-validity=1",
+    (Supported, "auto-tls=false peer-auto-tls=false self-signed-cert-validity=1",
         "Self-signed certificates, unless others are given. They encrypt, but identify nobody"),
-    (Honoured, "tls-min-version=TLS1.2 tls-max-version=TLS1.3 cipher-suites",
+    (Supported, "tls-min-version=TLS1.2 tls-max-version=TLS1.3 cipher-suites",
         "Of the listed suites of TLS 1.2, Ios has those with ECDHE and either GCM or ChaCha20"),
-    (Honoured, "enable-grpc-gateway=true", "With `false`, HTTP serves only health checks, metrics and the version"),
-    (Honoured, "cors=*", "Pages of the listed origins may use the member. Unlike in etcd, `*` lets no other site in"),
-    (Honoured, "host-whitelist=*", "HTTP requests without TLS must address one of these hosts"),
-    (Honoured, "bcrypt-cost=10", "For the hashes of new passwords; at most 14. As in etcd, less than 4 means 10"),
-    (Honoured, "auth-token-ttl=0",
+    (Supported, "enable-grpc-gateway=true", "With `false`, HTTP serves only health checks, metrics and the version"),
+    (Supported, "cors=*", "Pages of the listed origins may use the member. Unlike in etcd, `*` lets no other site in"),
+    (Supported, "host-whitelist=*", "HTTP requests without TLS must address one of these hosts"),
+    (Supported, "bcrypt-cost=10", "For the hashes of new passwords; at most 14. As in etcd, less than 4 means 10"),
+    (Supported, "auth-token-ttl=0",
         "In seconds, from 2 to a day. A login stores it for the cluster, like `ios auth token-ttl`; 0 leaves that"),
-    (Honoured, "auth-token=simple",
+    (Supported, "auth-token=simple",
         "With `jwt`, a token ends `ttl` after the login, at most a day. It is no JWT, and no JWT is accepted"),
-    (Honoured, "heartbeat-interval=100 election-timeout=1000", "In milliseconds"),
-    (Honoured, "quota-backend-bytes=0", "It can only lower the quota, which follows from memory and disk"),
-    (Honoured, "auto-compaction-mode=periodic auto-compaction-retention=0",
+    (Supported, "heartbeat-interval=100 election-timeout=1000", "In milliseconds"),
+    (Supported, "quota-backend-bytes=0", "It can only lower the quota, which follows from memory and disk"),
+    (Supported, "auto-compaction-mode=periodic auto-compaction-retention=0",
         "Ios also compacts when the history does not fit into its memory"),
-    (Honoured, "max-request-bytes=1572864 max-txn-ops=128",
+    (Supported, "max-request-bytes=1572864 max-txn-ops=128",
         "The limits of a value and of a transaction. They are lowered, with a warning, to 10 MiB or what memory \
         allows, and to 10000"),
-    (Honoured, "watch-progress-notify-interval=10m", "For watches that ask for notifications"),
-    (Honoured, "log-level=info warning-unary-request-duration=300ms", "Slower requests are logged"),
-    (Honoured, "log-format=json log-outputs=default",
+    (Supported, "watch-progress-notify-interval=10m", "For watches that ask for notifications"),
+    (Supported, "log-level=info warning-unary-request-duration=300ms", "Slower requests are logged"),
+    (Supported, "log-format=json log-outputs=default",
         "JSON has `level`, `ts`, `caller` and `msg`. `default` and `systemd/journal` mean `stderr`"),
-    (Honoured, "enable-log-rotation=false log-rotation-config-json",
+    (Supported, "enable-log-rotation=false log-rotation-config-json",
         "By `maxsize`, `maxbackups` and `maxage`. Old files are not compressed"),
-    (Honoured, "unsafe-no-fsync=false", "Acknowledged writes do not survive a power loss"),
-    (Honoured, "help=false h=false version=false", "Print and exit"),
+    (Supported, "unsafe-no-fsync=false", "Acknowledged writes do not survive a power loss"),
+    (Supported, "help=false h=false version=false", "Print and exit"),
 
-    (Needless, "enable-v2=false enable-v2v3", "Ios serves only version 3 of the API, so requests to `/v2` fail"),
-    (Needless, "client-cert-file client-key-file", "A member never connects to its own client URLs"),
-    (Needless, "snapshot-count snapshot-catchup-entries max-snapshots max-wals",
+    (Ignored, "enable-v2=false enable-v2v3", "Ios serves only version 3 of the API, so requests to `/v2` fail"),
+    (Ignored, "client-cert-file client-key-file", "A member never connects to its own client URLs"),
+    (Ignored, "snapshot-count snapshot-catchup-entries max-snapshots max-wals",
         "Ios takes snapshots and trims its log by their sizes"),
-    (Needless, "backend-batch-interval backend-batch-limit backend-bbolt-freelist-type memory-mlock=false \
+    (Ignored, "backend-batch-interval backend-batch-limit backend-bbolt-freelist-type memory-mlock=false \
         bootstrap-defrag-threshold-megabytes stop-grpc-service-on-defrag=false txn-mode-write-with-shared-buffer=true \
         compaction-batch-limit compaction-sleep-interval", "Ios has no bbolt database"),
-    (Needless, "initial-corrupt-check=false corrupt-check-time compact-hash-check-enabled=false \
+    (Ignored, "initial-corrupt-check=false corrupt-check-time compact-hash-check-enabled=false \
         compact-hash-check-time", "Ios always checks its files, and compares the states of members"),
-    (Needless, "enable-lease-checkpoint=false enable-lease-checkpoint-persist=false",
+    (Ignored, "enable-lease-checkpoint=false enable-lease-checkpoint-persist=false",
         "Leases always keep their remaining time"),
-    (Needless, "feature-gates downgrade-check-time", "This tunes parts of etcd that Ios does not have"),
-    (Needless, "pre-vote=true initial-election-tick-advance=true", "Elections always begin with a pre-vote"),
-    (Needless, "strict-reconfig-check=true max-learners", "A new member changes no quorum until it has caught up"),
-    (Needless, "grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout max-concurrent-streams \
+    (Ignored, "feature-gates downgrade-check-time", "This tunes parts of etcd that Ios does not have"),
+    (Ignored, "pre-vote=true initial-election-tick-advance=true", "Elections always begin with a pre-vote"),
+    (Ignored, "strict-reconfig-check=true max-learners", "A new member changes no quorum until it has caught up"),
+    (Ignored, "grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout max-concurrent-streams \
         raft-read-timeout raft-write-timeout socket-reuse-address=false socket-reuse-port=false",
         "Ios has its own limits and socket options for connections"),
-    (Needless, "logger warning-apply-duration", "Ios has one logger, and its own limit for slow steps"),
-    (Needless, "metrics enable-pprof=false enable-distributed-tracing=false distributed-tracing-address \
+    (Ignored, "logger warning-apply-duration", "Ios has one logger, and its own limit for slow steps"),
+    (Ignored, "metrics enable-pprof=false enable-distributed-tracing=false distributed-tracing-address \
         distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate",
         "Ios always has all its metrics, and has neither profiles nor traces; see `ios top`"),
-    (Needless, "v2-deprecation proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout \
+    (Ignored, "v2-deprecation proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout \
         proxy-read-timeout discovery-fallback discovery-dial-timeout discovery-request-timeout \
         discovery-keepalive-time discovery-keepalive-timeout discovery-proxy discovery-srv-name discovery-cacert \
         discovery-cert discovery-key discovery-user discovery-password discovery-insecure-transport=true \
@@ -106,7 +106,7 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
 pub(super) struct Flag {
     pub name: &'static str,
     pub default: &'static str,
-    pub treatment: Treatment,
+    pub treatment: FlagSupport,
     pub description: &'static str,
 }
 
@@ -136,8 +136,8 @@ pub fn help() -> String {
         .to_owned();
     for rows in TABLE.chunk_by(|first, second| first.0 == second.0) {
         text += match rows[0].0 {
-            Honoured => "\nHonoured:\n",
-            Needless => "\nNeedless, and without effect:\n",
+            Supported => "\nHonoured:\n",
+            Ignored => "\nNeedless, and without effect:\n",
             Rejected => "\nRefused, except with the value shown:\n",
         };
         for (_, flags, description) in rows {

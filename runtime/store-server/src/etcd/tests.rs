@@ -17,18 +17,28 @@ fn read(line: &str) -> Result<Flags, ConfigError> {
     Flags::read(&arguments, &variables.collect::<Vec<_>>())
 }
 
-fn translate(line: &str) -> Result<(NodeId, ClusterFile, Ports), ConfigError> {
+/// The settings to which a command line with etcd's flags translates.
+#[derive(Debug)]
+struct Translation {
+    id: NodeId,
+    file: ClusterFile,
+    ports: Ports,
+}
+
+fn translate(line: &str) -> Result<Translation, ConfigError> {
     let flags = read(line)?;
     let generate = |_| Ok(GeneratedPair { certificate: String::new(), key: String::new() });
     let (id, cluster) = flags.initial_cluster()?;
-    Ok((id, flags.cluster_file(id, &cluster)?, flags.ports(cluster.0.values().any(Peer::is_https), &generate)?))
+    let file = flags.cluster_file(id, &cluster)?;
+    let ports = flags.ports(cluster.0.values().any(Peer::is_https), &generate)?;
+    Ok(Translation { id, file, ports })
 }
 
 #[test]
 fn flags_have_one_dash_or_two_and_override_variables() {
     let flags =
         read("ETCD_NAME=a ETCD_DATA_DIR= ETCD_PORT=1 -unsafe-no-fsync -name b --experimental-max-learners=2").unwrap();
-    assert_eq!((flags.data(), flags.is_on("unsafe-no-fsync")), ("b.etcd".into(), true));
+    assert_eq!((flags.data(), flags.is_enabled("unsafe-no-fsync")), ("b.etcd".into(), true));
     assert_eq!((flags.ignored_flag_messages().count(), flags.unknown.concat()), (1, "ETCD_PORT".into()));
 }
 
@@ -50,20 +60,20 @@ fn a_file_replaces_flags_and_variables() {
 #[test]
 fn ids_do_not_depend_on_the_order_of_members() {
     for cluster in ["a=http://a:1,b=http://b:1", "b=http://b:1,a=http://a:1,a=http://c:1"] {
-        assert_eq!(translate(&format!("--name b --initial-cluster {cluster}")).unwrap().0, NodeId(1));
+        assert_eq!(translate(&format!("--name b --initial-cluster {cluster}")).unwrap().id, NodeId(1));
     }
 }
 
 #[test]
 fn the_quota_can_only_be_lowered() {
-    let quota = |bytes: i64| translate(&format!("--quota-backend-bytes={bytes}")).unwrap().1.max_state_bytes;
+    let quota = |bytes: i64| translate(&format!("--quota-backend-bytes={bytes}")).unwrap().file.max_state_bytes;
     assert_eq!([-1, 0, 5000, i64::MAX].map(quota), [None, None, Some(5000), None]);
 }
 
 #[test]
 fn retention_is_in_hours_a_duration_or_in_revisions() {
     let retention = |text| {
-        let file = translate(&format!("--auto-compaction-retention {text}")).unwrap().1;
+        let file = translate(&format!("--auto-compaction-retention {text}")).unwrap().file;
         let retention = crate::Protocols::of(&file, &file.reservations().unwrap()).retention;
         (retention.time.0 / 1_000_000_000, retention.revisions)
     };
@@ -78,7 +88,7 @@ fn versions_and_cipher_suites_restrict_tls() {
     let enabled = |extra_flags| {
         let ports = translate(&format!("--listen-metrics-urls https://h:1 --cert-file c --key-file k {extra_flags}"))
             .unwrap()
-            .2;
+            .ports;
         let disabled = ports.clients.tls.unwrap().disabled_suites;
         iosdb_net::tls::cipher_suites().filter(|suite| !disabled.contains(suite)).collect::<Vec<_>>()
     };
@@ -98,7 +108,7 @@ fn ineffective_peer_authentication_is_allowed_only_on_loopback() {
         Some(
             translate(&line)
                 .ok()?
-                .2
+                .ports
                 .warnings
                 .iter()
                 .filter(|warning| warning.message.contains("checks nobody"))
@@ -123,7 +133,7 @@ fn ineffective_peer_authentication_is_allowed_only_on_loopback() {
 fn without_the_gateway_a_url_for_http_serves_only_monitoring() {
     let counts = |has_gateway: bool| {
         let line = format!("--listen-client-http-urls http://127.0.0.1:1 --enable-grpc-gateway={has_gateway}");
-        let clients = translate(&line).unwrap().2.clients;
+        let clients = translate(&line).unwrap().ports.clients;
         (clients.etcd.len(), clients.metrics.len())
     };
     assert_eq!([true, false].map(counts), [(2, 0), (1, 1)]);
@@ -135,16 +145,16 @@ fn tls_member_dials_plaintext_only_if_initial_cluster_lists_its_https_url() {
         let urls = format!("--listen-peer-urls {own}://a:1 --initial-advertise-peer-urls {own}://a:1");
         let line =
             format!("--peer-auto-tls {urls} --initial-cluster default={listed}://a:1,b=http://b:1,c=https://c:1");
-        translate(&line).unwrap().2.peer_tls.unwrap().peers.unwrap().plaintext
+        translate(&line).unwrap().ports.peer_tls.unwrap().peers.unwrap().plaintext
     };
     assert_eq!(plaintext("http", "http"), Plaintext::Anywhere);
     assert_eq!(plaintext("https", "http"), Plaintext::Nowhere);
-    assert_eq!(plaintext("https", "https"), Plaintext::At(vec!["b:1".into()]));
+    assert_eq!(plaintext("https", "https"), Plaintext::ToPeers(vec!["b:1".into()]));
 }
 
 #[test]
 fn tokens_last_as_long_as_the_flags_and_the_store_allow() {
-    let ttl = |line: &str| translate(line).unwrap().2.token_ttl.unwrap();
+    let ttl = |line: &str| translate(line).unwrap().ports.token_ttl.unwrap();
     let jwt = |options| ttl(&format!("--auth-token jwt,priv-key=Cargo.toml{options}"));
     let fixed = |seconds| TokenTtl::fixed(Nanos::secs(seconds), &fs::read("Cargo.toml").unwrap());
     assert_eq!(["", ",ttl=1s", ",ttl=48h"].map(jwt), [300, 1, 86_400].map(fixed));

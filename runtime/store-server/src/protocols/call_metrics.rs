@@ -5,7 +5,7 @@ use iosdb_server::metrics::{LabeledSeries, Labels, Latency, Registry};
 use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
 
 /// Status code names as grpc-go spells them, indexed by code.
-const CODES: [&str; CODE_COUNT] = [
+const STATUS_CODE_NAMES: [&str; CODE_COUNT] = [
     "OK",
     "Canceled",
     "Unknown",
@@ -40,9 +40,9 @@ pub(crate) fn declare_etcd_version(registry: &Registry, version: Version) {
     let gauge_of_one = || ConstGauge::new(1_u64);
     let (cluster, _) = server.rsplit_once('.').expect("a version has a patch number");
     let help = "The setting `etcd_version`, as a label";
-    registry.labeled("etcd_server_version", help, "server_version", [(&server, gauge_of_one())]);
+    registry.declare_labeled("etcd_server_version", help, "server_version", [(&server, gauge_of_one())]);
     let help = "The setting `etcd_version` without its patch number, as a label";
-    registry.labeled("etcd_cluster_version", help, "cluster_version", [(cluster, gauge_of_one())]);
+    registry.declare_labeled("etcd_cluster_version", help, "cluster_version", [(cluster, gauge_of_one())]);
 }
 
 pub(super) fn metrics(calls: &CallCounts) -> Registry {
@@ -52,7 +52,9 @@ pub(super) fn metrics(calls: &CallCounts) -> Registry {
         let labels = method_labels(path);
         // The series for `OK` exists even at zero, because dashboards subtract the completed calls from the started
         // ones.
-        for (code, count) in CODES.into_iter().zip(counts.ended).filter(|(code, count)| *code == "OK" || *count > 0) {
+        for (code, count) in
+            STATUS_CODE_NAMES.into_iter().zip(counts.ended).filter(|(code, count)| *code == "OK" || *count > 0)
+        {
             let labels = [("grpc_code", code.to_owned())].into_iter().chain(labels.iter().cloned());
             handled.push((labels.collect(), ConstCounter::new(count)));
         }

@@ -8,14 +8,15 @@ use std::{
     sync::{Arc, Mutex, PoisonError, atomic::Ordering},
 };
 
-const CAUSES: [(&str, CompactionCause); 2] = [("age", CompactionCause::Age), ("memory", CompactionCause::Memory)];
+const COMPACTION_CAUSES: [(&str, CompactionCause); 2] =
+    [("age", CompactionCause::Age), ("memory", CompactionCause::Memory)];
 
 struct Counts {
     connections: u64,
     watches: u64,
     pending_events: u64,
     responses: BTreeMap<u16, u64>,
-    compactions: [u64; CAUSES.len()],
+    compactions: [u64; COMPACTION_CAUSES.len()],
     rejections: Rejections,
     calls: CallCounts,
 }
@@ -62,13 +63,13 @@ impl GatewayMetrics {
         &self.registry
     }
 
-    pub(crate) fn publish(&self, thread: usize, gateway: &Gateway) {
+    pub(crate) fn publish_metrics(&self, thread: usize, gateway: &Gateway) {
         let counts = Counts {
             connections: gateway.connections() as u64,
             watches: gateway.watches() as u64,
             pending_events: gateway.pending_events(),
             responses: gateway.responses().clone(),
-            compactions: CAUSES.map(|(_, cause)| gateway.compactions(cause)),
+            compactions: COMPACTION_CAUSES.map(|(_, cause)| gateway.compactions(cause)),
             rejections: gateway.rejections(),
             calls: gateway.call_counts(),
         };
@@ -87,7 +88,7 @@ impl GatewayMetrics {
             let count = sum(&|counts| counts.responses.get(code).copied().unwrap_or(0));
             store(&self.responses.get_or_create(&[("code", *code)]), count);
         }
-        for (position, (name, _)) in CAUSES.into_iter().enumerate() {
+        for (position, (name, _)) in COMPACTION_CAUSES.into_iter().enumerate() {
             store(&self.compactions.get_or_create(&[("cause", name)]), sum(&|counts| counts.compactions[position]));
         }
         for (position, limit) in Limit::ALL.into_iter().enumerate() {

@@ -22,8 +22,9 @@ use iosdb_core::{Addresses, Caller, ConnectionId, Credentials, Input, Time, mess
 use iosdb_gateway::{Limits, Retention, TokenTtl, Version, browsers::HttpRules, faults::Plan};
 use iosdb_net::tls::{TlsMode, TlsSettings};
 use iosdb_server::{
-    ClientLimits, ClientThread, Extension, MemberStatus, NewGateway, NodeStatus, ServerConfig, Summary, Vocabulary,
-    gateway::{Gateway, Login, Remote, Scope, Traffic},
+    ClientLimits, ClientThread, Extension, MemberStatus, NewGateway, NodeStatus, PayloadDescriber, ServerConfig,
+    Summary,
+    gateway::{Gateway, LoginResult, RemoteClient, Scope, Traffic},
     metrics::Registry,
 };
 use iosdb_store::{Keys, Reply, Watch};
@@ -103,8 +104,8 @@ impl Extension for Protocols {
         })
     }
 
-    fn vocabulary(&self) -> Vocabulary {
-        VOCABULARY
+    fn payload_describer(&self) -> PayloadDescriber {
+        STORE_DESCRIBER
     }
 }
 
@@ -112,7 +113,7 @@ fn scheme(tls: &Option<TlsSettings>) -> &'static str {
     if tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer) { "https" } else { "http" }
 }
 
-const VOCABULARY: Vocabulary = Vocabulary {
+const STORE_DESCRIBER: PayloadDescriber = PayloadDescriber {
     request: |request| iosdb_store::Summary::of_request(request).map(summary),
     watch: |watch| iosdb_store::Summary::of_watch(watch).map(summary),
     is_rejection: Reply::is_rejection,
@@ -150,7 +151,7 @@ macro_rules! forward {
 
 #[deny(clippy::missing_trait_methods, reason = "a default would drop a limit in silence")]
 impl Gateway for StoreGateway {
-    fn connect(&mut self, id: ConnectionId, Remote { caller, scope, has_tls, is_confidential }: Remote) {
+    fn connect(&mut self, id: ConnectionId, RemoteClient { caller, scope, has_tls, is_confidential }: RemoteClient) {
         self.etcd.connect(id);
         self.etcd.set_caller(id, caller);
         self.set_scope(id, scope);
@@ -165,13 +166,13 @@ impl Gateway for StoreGateway {
     fn set_scope(&mut self, id: ConnectionId, scope: Scope) {
         let scope = match scope {
             Scope::Full => iosdb_gateway::Scope::Full,
-            Scope::Surplus => iosdb_gateway::Scope::Surplus,
+            Scope::OverLimit => iosdb_gateway::Scope::OverLimit,
             Scope::Monitoring => iosdb_gateway::Scope::Monitoring,
         };
         self.etcd.set_scope(id, scope);
     }
 
-    fn log_in(&mut self, id: ConnectionId, remote: Remote, credentials: Credentials) {
+    fn log_in(&mut self, id: ConnectionId, remote: RemoteClient, credentials: Credentials) {
         self.etcd.log_in(id, (remote.caller, remote.is_confidential), credentials);
     }
 
@@ -184,8 +185,8 @@ impl Gateway for StoreGateway {
         self.etcd.intercept(now, id, traffic).map(to_server_traffic)
     }
 
-    fn take_released(&mut self) -> Vec<(ConnectionId, Traffic)> {
-        self.etcd.take_released().into_iter().map(|(id, traffic)| (id, to_server_traffic(traffic))).collect()
+    fn take_released_traffic(&mut self) -> Vec<(ConnectionId, Traffic)> {
+        self.etcd.take_released_traffic().into_iter().map(|(id, traffic)| (id, to_server_traffic(traffic))).collect()
     }
 
     fn is_due(&self, now: Time) -> bool {
@@ -198,7 +199,7 @@ impl Gateway for StoreGateway {
         self.router.needs_diagnostics()
     }
 
-    fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<Login> {
+    fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<LoginResult> {
         if let Some(diagnostics) = status.diagnostics {
             self.publish_metrics();
             self.router.render_pages(&mut self.etcd, &diagnostics);
@@ -227,25 +228,25 @@ impl Gateway for StoreGateway {
     }
 
     fn publish_metrics(&self) {
-        self.router.publish(&self.etcd);
+        self.router.publish_metrics(&self.etcd);
     }
 
     forward! {
         fn receive(&mut; id: ConnectionId, bytes: &[u8]);
         fn end_of_input(&mut; id: ConnectionId);
         fn disconnect(&mut; id: ConnectionId);
-        fn take_unsent(&mut;) -> BTreeSet<ConnectionId>;
+        fn take_connections_with_output(&mut;) -> BTreeSet<ConnectionId>;
         fn take_output(&mut; id: ConnectionId) -> Bytes;
-        fn take_closed(&mut;) -> Vec<(ConnectionId, String)>;
-        fn intercepts(&;) -> bool;
+        fn take_closed_connections(&mut;) -> Vec<(ConnectionId, String)>;
+        fn injects_faults(&;) -> bool;
         fn is_active(&;) -> bool;
         fn deadline(&;) -> Option<Time>;
-        fn node_responded(&mut; now: Time, local: ConnectionId, response: ClientResponse);
-        fn node_closed(&mut; now: Time, local: ConnectionId);
-        fn takes_input(&; id: ConnectionId) -> bool;
-        fn is_identified(&; id: ConnectionId) -> bool;
+        fn on_node_response(&mut; now: Time, local: ConnectionId, response: ClientResponse);
+        fn on_node_close(&mut; now: Time, local: ConnectionId);
+        fn accepts_input(&; id: ConnectionId) -> bool;
+        fn has_identified_protocol(&; id: ConnectionId) -> bool;
         fn is_busy(&; id: ConnectionId) -> bool;
-        fn has_call(&; id: ConnectionId) -> bool;
+        fn has_active_call(&; id: ConnectionId) -> bool;
         fn has_had_user(&; id: ConnectionId) -> bool;
         fn last_caller(&; id: ConnectionId) -> Option<&Caller>;
         fn deadline_of(&; id: ConnectionId) -> Option<Time>;
@@ -253,7 +254,7 @@ impl Gateway for StoreGateway {
         fn memory(&;) -> usize;
         fn memory_by_connection(&;) -> BTreeMap<ConnectionId, usize>;
         fn memory_of_unauthenticated(&; id: ConnectionId) -> usize;
-        fn shed(&mut; id: ConnectionId, bytes: usize, held_min: usize) -> Option<usize>;
+        fn shed_memory(&mut; id: ConnectionId, bytes: usize, held_min: usize) -> Option<usize>;
         fn rejected_calls(&;) -> u64;
     }
 }

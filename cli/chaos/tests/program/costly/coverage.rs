@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 
 /// The enums of native requests: the source file, the enum's name, and the prefix that precedes a variant in a
 /// request's name.
-const ENUMS: [(&str, &str, &str); 6] = [
+const REQUEST_ENUMS: [(&str, &str, &str); 6] = [
     ("core/node/src/message/client.rs", "Body", ""),
     ("core/node/src/message/client.rs", "Admin", "Admin "),
     ("core/node/src/message/cluster_query.rs", "Topic", "Admin ClusterQuery "),
@@ -16,10 +16,10 @@ const ENUMS: [(&str, &str, &str); 6] = [
 
 /// The name prefixes of all requests that the search must have. Enums and routes have no list at run time, so this
 /// reads their source.
-fn served() -> Vec<(Interface, String)> {
+fn served_request_prefixes() -> Vec<(Interface, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut all = Vec::new();
-    for (file, name, group) in ENUMS {
+    for (file, name, group) in REQUEST_ENUMS {
         let text = fs::read_to_string(root.join(file)).unwrap();
         let (_, rest) = text.split_once(&format!("pub enum {name}")).unwrap();
         let lines = rest.lines().take_while(|line| *line != "}").filter_map(|line| line.strip_prefix("    "));
@@ -58,7 +58,8 @@ fn missing_requests(without: &[&str]) -> Vec<String> {
             name.strip_prefix(start).is_some_and(|rest| !rest.starts_with(char::is_alphanumeric))
         })
     };
-    let mut names: Vec<String> = served().into_iter().filter(|entry| !is_known(entry)).map(|(_, name)| name).collect();
+    let mut names: Vec<String> =
+        served_request_prefixes().into_iter().filter(|entry| !is_known(entry)).map(|(_, name)| name).collect();
     names.sort();
     names.dedup();
     names

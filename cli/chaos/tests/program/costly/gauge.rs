@@ -42,11 +42,11 @@ impl fmt::Display for Cost {
     }
 }
 
-static LIVE: AtomicU64 = AtomicU64::new(0);
-static PEAK: AtomicU64 = AtomicU64::new(0);
-static COST: Mutex<Option<Cost>> = Mutex::new(None);
+static LIVE_BYTES: AtomicU64 = AtomicU64::new(0);
+static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
+static CURRENT_COST: Mutex<Option<Cost>> = Mutex::new(None);
 /// The kernel's file `stat` for the node's thread.
-static STAT: Mutex<Option<File>> = Mutex::new(None);
+static NODE_THREAD_STAT: Mutex<Option<File>> = Mutex::new(None);
 
 thread_local! {
     /// Set only on a node's thread: the CPU time at which its current step began, and the bytes allocated since.
@@ -68,7 +68,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
         let Ok(marked) = Layout::from_size_align(size + 1, layout.align()) else { return std::ptr::null_mut() };
         if let Some((start, bytes)) = step {
             STEP.set(Some((start, bytes + size as u64)));
-            PEAK.fetch_max(LIVE.fetch_add(size as u64, Relaxed) + size as u64, Relaxed);
+            PEAK_BYTES.fetch_max(LIVE_BYTES.fetch_add(size as u64, Relaxed) + size as u64, Relaxed);
         }
         // SAFETY: the layout is not empty, and the marker is its last byte.
         unsafe {
@@ -85,7 +85,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
         // SAFETY: `alloc` has checked this layout, and written the marker.
         unsafe {
             if *block.add(size) == 1 {
-                LIVE.fetch_sub(size as u64, Relaxed);
+                LIVE_BYTES.fetch_sub(size as u64, Relaxed);
             }
             MiMalloc.dealloc(block, Layout::from_size_align_unchecked(size + 1, layout.align()));
         }
@@ -93,16 +93,16 @@ unsafe impl GlobalAlloc for CountingAllocator {
 }
 
 /// Receives the log event at the end of each step, and adds the step to the current measurement.
-struct Steps;
+struct StepRecorder;
 
-impl<S: Subscriber> tracing_subscriber::Layer<S> for Steps {
+impl<S: Subscriber> tracing_subscriber::Layer<S> for StepRecorder {
     fn on_event(&self, _: &Event<'_>, _: Context<'_, S>) {
         let now = thread_cpu_time().0;
         let Some((start, bytes)) = STEP.replace(Some((now, 0))) else {
-            *STAT.lock().unwrap() = Some(File::open("/proc/thread-self/stat").unwrap());
+            *NODE_THREAD_STAT.lock().unwrap() = Some(File::open("/proc/thread-self/stat").unwrap());
             return;
         };
-        if let Some(cost) = &mut *COST.lock().unwrap() {
+        if let Some(cost) = &mut *CURRENT_COST.lock().unwrap() {
             cost.step_time = cost.step_time.max(now - start);
             cost.step_bytes = cost.step_bytes.max(bytes);
             cost.total_time += now - start;
@@ -114,33 +114,39 @@ impl<S: Subscriber> tracing_subscriber::Layer<S> for Steps {
 pub fn install() {
     static ONCE: Once = Once::new();
     let targets = Targets::new().with_target("steps", Level::TRACE);
-    ONCE.call_once(|| tracing_subscriber::registry().with(Steps).with(targets).init());
+    ONCE.call_once(|| tracing_subscriber::registry().with(StepRecorder).with(targets).init());
 }
 
 /// Whether the node's thread sleeps, waiting for input. Bytes on the loopback interface wake it before the sender's
 /// `write` returns, so a sleeping node has no unread input.
-pub fn is_idle() -> bool {
+pub fn is_node_idle() -> bool {
     let mut text = [0; 48];
-    STAT.lock().unwrap().as_ref().expect("the node logs its steps").read_at(&mut text, 0).expect("the node is alive");
+    NODE_THREAD_STAT
+        .lock()
+        .unwrap()
+        .as_ref()
+        .expect("the node logs its steps")
+        .read_at(&mut text, 0)
+        .expect("the node is alive");
     String::from_utf8_lossy(&text).contains(") S ")
 }
 
 /// Blocks the node at the end of its next step while `send` runs, so that everything which `send` sends arrives
 /// together.
 pub fn with_node_blocked<T>(send: impl FnOnce() -> T) -> T {
-    let _held = COST.lock().unwrap();
+    let _held = CURRENT_COST.lock().unwrap();
     send()
 }
 
 pub fn live_bytes() -> u64 {
-    LIVE.load(Relaxed)
+    LIVE_BYTES.load(Relaxed)
 }
 
 pub fn measure(work: impl FnOnce()) -> Cost {
     let live = live_bytes();
-    PEAK.store(live, Relaxed);
-    *COST.lock().unwrap() = Some(Cost::default());
+    PEAK_BYTES.store(live, Relaxed);
+    *CURRENT_COST.lock().unwrap() = Some(Cost::default());
     work();
-    let cost = COST.lock().unwrap().take().unwrap();
-    Cost { peak_bytes: PEAK.load(Relaxed), retained_bytes: live_bytes().saturating_sub(live), ..cost }
+    let cost = CURRENT_COST.lock().unwrap().take().unwrap();
+    Cost { peak_bytes: PEAK_BYTES.load(Relaxed), retained_bytes: live_bytes().saturating_sub(live), ..cost }
 }

@@ -10,7 +10,7 @@ use iosdb_server::{ClientLimits, Persistence, Server, ServerConfig};
 use iosdb_store::{Operation, archive::BackupRequest};
 
 /// The member's setting `memory`.
-pub const BUDGET: u64 = 256 << 20;
+pub const MEMORY_BUDGET: u64 = 256 << 20;
 const QUOTA: u64 = 40 << 20;
 const RETAINED_BYTES_MIN: u64 = 32 << 10;
 const TIMEOUT: Nanos = Nanos::secs(120);
@@ -37,7 +37,7 @@ impl Member {
         let ports = Ports { client: addresses.client, metrics: addresses.http };
         // The segments are small only to make the start fast.
         let settings =
-            format!("[node]\nmemory = {BUDGET}\n[journal]\nsegment_bytes = \"4MiB\"\nsegment_records = 4096\n");
+            format!("[node]\nmemory = {MEMORY_BUDGET}\n[journal]\nsegment_bytes = \"4MiB\"\nsegment_records = 4096\n");
         let file = ClusterFile::parse("ios.toml", &configuration(&settings, &[addresses])).unwrap();
         let reserved = file.reservations().unwrap();
         let directory = tempfile::tempdir().unwrap();
@@ -70,7 +70,7 @@ impl Member {
         // that a second request retains too may add up in a batch.
         if case.request.effect >= Effect::Destroys || cost.retained_bytes < RETAINED_BYTES_MIN {
             cost.retained_bytes = 0;
-        } else if cost.peak_bytes < BUDGET / 2 && copies == 1 {
+        } else if cost.peak_bytes < MEMORY_BUDGET / 2 && copies == 1 {
             let live = gauge::live_bytes();
             self.send(case, 1);
             cost.retained_bytes = cost.retained_bytes.min(gauge::live_bytes().saturating_sub(live));
@@ -112,7 +112,7 @@ impl Member {
         while exchange.received_bytes < (self.builder.parameters.size * READ_BYTES).max(64 << 10) {
             let waited = clock.now().since(start);
             assert!(waited < TIMEOUT, "{name}: no answer, or the member stays busy");
-            if gauge::is_idle() {
+            if gauge::is_node_idle() {
                 if gauge::with_node_blocked(|| exchange.run_iteration()) {
                     continue;
                 } else if !needs_responses || exchange.has_all_responses() {

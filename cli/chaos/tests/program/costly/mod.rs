@@ -6,19 +6,19 @@ mod member;
 
 use gauge::Cost;
 use iosdb_chaos::{Caller, Case, Effect, Interface, STATES, Shape, State};
-use member::{BUDGET, Member};
+use member::{MEMORY_BUDGET, Member};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::{Mutex, PoisonError},
 };
 
-const STEP_BYTES_MAX: u64 = BUDGET;
+const STEP_BYTES_MAX: u64 = MEMORY_BUDGET;
 /// The profile `nightly` is at least three times as slow as an optimised build.
 const STEP_MS_MAX: u64 = if cfg!(debug_assertions) { 300 } else { 100 };
 const COPIES_MAX: u64 = 512;
 
-type Measure = fn(&Cost) -> u64;
+type CostMetric = fn(&Cost) -> u64;
 
 struct Search {
     /// All cases run at this size, and at four times this size.
@@ -37,16 +37,16 @@ struct Search {
 struct Trial {
     case: Case,
     copies: usize,
-    before: Cost,
+    previous_cost: Cost,
     cost: Cost,
 }
 
 impl Trial {
     /// The expected cost at the next size, if the cost grows by the same factor as before. The size grows fourfold, so
     /// a factor above 16 would be more than quadratic, and is treated as noise.
-    fn expected(&self, measure: Measure) -> u64 {
+    fn expected_next_cost(&self, measure: CostMetric) -> u64 {
         let cost = measure(&self.cost);
-        cost * (16 * cost / measure(&self.before).max(1)).clamp(16, 256) / 16
+        cost * (16 * cost / measure(&self.previous_cost).max(1)).clamp(16, 256) / 16
     }
 
     fn name(&self, state: &State) -> String {
@@ -64,7 +64,7 @@ impl Search {
         let _exclusive = GAUGE.lock().unwrap_or_else(PoisonError::into_inner);
         let cases = Case::all();
         for state in STATES {
-            let trial = |&case| Trial { case, copies: 1, before: Cost::default(), cost: Cost::default() };
+            let trial = |&case| Trial { case, copies: 1, previous_cost: Cost::default(), cost: Cost::default() };
             let mut trials: Vec<Trial> = cases.iter().filter(|case| is_wanted(state, case)).map(trial).collect();
             let mut size = self.size;
             self.measure(state, size, &mut trials);
@@ -74,7 +74,7 @@ impl Search {
                 trials = self.most_costly(&trials);
             }
             trials.retain_mut(|trial| {
-                trial.copies = self.copies(&trial.cost);
+                trial.copies = self.copies_to_exceed_limit(&trial.cost);
                 trial.copies > 1
             });
             self.measure(state, size, &mut trials);
@@ -101,9 +101,9 @@ impl Search {
             // If the cost is excessive, try again on a new member, to rule out noise and leftovers of earlier cases.
             let first_attempt = attempt();
             let (cost, rejection) = if self.is_excessive(&first_attempt.0) { attempt() } else { first_attempt };
-            trial.before = trial.cost;
+            trial.previous_cost = trial.cost;
             trial.cost = cost;
-            let line = format!("{name}: size {size} x {}: {cost} (before: {})", trial.copies, trial.before);
+            let line = format!("{name}: size {size} x {}: {cost} (before: {})", trial.copies, trial.previous_cost);
             if size >= self.size_max || self.is_excessive(&cost) {
                 println!("{line}{}", if rejection.is_some() { ", refused" } else { "" });
             }
@@ -118,25 +118,30 @@ impl Search {
     }
 
     fn is_excessive(&self, cost: &Cost) -> bool {
-        cost.peak_bytes > BUDGET
+        cost.peak_bytes > MEMORY_BUDGET
             || cost.step_bytes > STEP_BYTES_MAX
             || self.step_time_max.is_some_and(|limit| cost.step_time > limit)
     }
 
     fn most_costly(&self, trials: &[Trial]) -> Vec<Trial> {
-        let mut chosen = worst_trials(trials, |cost| cost.step_bytes, 1, |_| ());
+        let mut chosen = costliest_trial_positions(trials, |cost| cost.step_bytes, 1, |_| ());
         // Keep two trials per group, because the very worst one is often rejected at the next size.
-        chosen.extend(worst_trials(trials, |cost| cost.retained_bytes, 2, |case| case.shape == Shape::Once));
+        chosen.extend(costliest_trial_positions(
+            trials,
+            |cost| cost.retained_bytes,
+            2,
+            |case| case.shape == Shape::Once,
+        ));
         if self.step_time_max.is_some() {
             let interface = |case: Case| (case.caller != Caller::Unauthenticated).then_some(case.request.interface);
-            chosen.extend(worst_trials(trials, |cost| cost.step_time, 1, interface));
+            chosen.extend(costliest_trial_positions(trials, |cost| cost.step_time, 1, interface));
         }
         chosen.into_iter().map(|index| trials[index]).collect()
     }
 
     /// Enough copies of a request to exceed a limit clearly, if their costs add up.
-    fn copies(&self, cost: &Cost) -> usize {
-        let by_memory = 3 * BUDGET / 2 / cost.retained_bytes.max(1);
+    fn copies_to_exceed_limit(&self, cost: &Cost) -> usize {
+        let by_memory = 3 * MEMORY_BUDGET / 2 / cost.retained_bytes.max(1);
         match self.step_time_max {
             Some(limit) => (3 * limit / cost.total_time.max(1)).min(by_memory).min(COPIES_MAX) as usize,
             None if by_memory <= COPIES_MAX => by_memory as usize,
@@ -146,12 +151,20 @@ impl Search {
 }
 
 /// The positions of the `count` trials of each group that are expected to cost the most.
-fn worst_trials<G: Ord>(trials: &[Trial], measure: Measure, count: usize, group: fn(Case) -> G) -> BTreeSet<usize> {
+fn costliest_trial_positions<G: Ord>(
+    trials: &[Trial],
+    measure: CostMetric,
+    count: usize,
+    group: fn(Case) -> G,
+) -> BTreeSet<usize> {
     let mut groups = BTreeMap::<G, BTreeSet<_>>::new();
     for (index, trial) in trials.iter().enumerate().filter(|(_, trial)| measure(&trial.cost) > 0) {
         // A request of root is chosen only if it costs clearly more than anything that the other callers can send.
         let weight = if trial.case.caller == Caller::Root { 1 } else { 2 };
-        groups.entry(group(trial.case)).or_default().insert((Reverse(weight * trial.expected(measure)), index));
+        groups
+            .entry(group(trial.case))
+            .or_default()
+            .insert((Reverse(weight * trial.expected_next_cost(measure)), index));
     }
     groups.into_values().flat_map(|ranking| ranking.into_iter().take(count)).map(|(_, index)| index).collect()
 }

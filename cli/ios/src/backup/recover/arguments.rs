@@ -2,7 +2,7 @@
 
 use crate::{
     exit::{CommandError, Exit},
-    options::selection::select,
+    options::selection::select_members,
 };
 use clap::{Args, Subcommand};
 use iosdb_core::{Addresses, NodeId, NodeSet};
@@ -78,8 +78,11 @@ pub struct Loss {
 
 impl Loss {
     /// The members that `--dead` names.
-    pub fn dead(&self, members: &BTreeMap<NodeId, Addresses>) -> Result<NodeSet, CommandError> {
-        let dead = self.dead.iter().try_fold(NodeSet::EMPTY, |all, selector| Ok(all.union(select(selector, members)?)));
+    pub fn dead_members(&self, members: &BTreeMap<NodeId, Addresses>) -> Result<NodeSet, CommandError> {
+        let dead = self
+            .dead
+            .iter()
+            .try_fold(NodeSet::EMPTY, |all, selector| Ok(all.union(select_members(selector, members)?)));
         dead.map_err(|reason: String| CommandError::new(Exit::Usage, format!("--dead: {reason}")))
     }
 }

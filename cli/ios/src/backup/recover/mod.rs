@@ -19,7 +19,7 @@ use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::{
-        output::{columns, line, notice},
+        output::{format_table, print_line, print_notice},
         signals,
     },
     server::serve::report_owner,
@@ -30,7 +30,7 @@ use iosdb_admin::{
     package,
 };
 use iosdb_backup::{Target, file};
-use iosdb_config::shell_commands::{absolute_text, move_aside, own_command, program, quoted};
+use iosdb_config::shell_commands::{absolute_text, move_aside_command, own_command, program, quoted};
 use iosdb_core::{
     Addresses, ClusterId, NodeId, NodeSet, UnixTime,
     journal::{
@@ -54,8 +54,10 @@ pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
         Recover::Takeover { data, loss } => takeover::run(global, data, loss),
         Recover::Resume { data } => takeover::resume(global, data),
         Recover::Seal { data } => seal(global, data),
-        Recover::Show { data } if is_json(global) => line(Disks::read(global, data)?.json()).map(|()| Exit::Ok),
-        Recover::Show { data } => line(Disks::read(global, data)?.text()).map(|()| Exit::Ok),
+        Recover::Show { data } if is_json(global) => {
+            print_line(SurvivingDisks::read(global, data)?.to_json()).map(|()| Exit::Ok)
+        }
+        Recover::Show { data } => print_line(SurvivingDisks::read(global, data)?.to_text()).map(|()| Exit::Ok),
         Recover::Build(build) => self::build(global, build),
     }
 }
@@ -76,11 +78,11 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     iosdb_server::seal(path).map_err(CommandError::server)?;
     report_owner(path);
     match is_json(global) {
-        true => line(json!({ "id": node.0, "sealed": true }))?,
-        false => line(format_args!("{node} is sealed: it never votes again"))?,
+        true => print_line(json!({ "id": node.0, "sealed": true }))?,
+        false => print_line(format_args!("{node} is sealed: it never votes again"))?,
     }
-    notice("once all surviving disks are sealed, copy them to one machine, and name them all in this command:");
-    notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
+    print_notice("once all surviving disks are sealed, copy them to one machine, and name them all in this command:");
+    print_notice(format_args!("  {}", build_command_line(global, &[path.to_owned()], Path::new("recovered.ios"))));
     Ok(Exit::Ok)
 }
 
@@ -107,7 +109,7 @@ fn ensure_no_quorum_runs(global: &Global, identity: &Identity) -> Result<(), Com
 /// Reads the identity of the disk at `path`. If the identity is lost, it is guessed from the rest of the disk, and then
 /// it names no cluster.
 fn identity_to_seal(path: &Path) -> Result<Identity, CommandError> {
-    let mut directory = open(path)?;
+    let mut directory = open_data_directory(path)?;
     match identity_in(&mut directory) {
         Ok(Identity { node, bootstrapped: None, .. }) => {
             let message = format!("{node} has never been part of a running cluster, so its disk holds no new write");
@@ -124,9 +126,9 @@ fn identity_to_seal(path: &Path) -> Result<Identity, CommandError> {
 /// running without being noticed.
 fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), CommandError> {
     let Some(configuration) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
-    let file = connection::file(global)?;
+    let file = connection::read_cluster_file(global)?;
     let unlisted: NodeSet =
-        configuration.draft.members.iter().copied().filter(|id| file.member(*id).is_none()).collect();
+        configuration.spec.members.iter().copied().filter(|id| file.member(*id).is_none()).collect();
     if unlisted.is_empty() {
         return Ok(());
     }
@@ -139,7 +141,7 @@ fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), Com
     Err(CommandError::new(Exit::Usage, message))
 }
 
-fn open(path: &Path) -> Result<Directory, CommandError> {
+fn open_data_directory(path: &Path) -> Result<Directory, CommandError> {
     Directory::open_to_read(path).map_err(|error| match error {
         DirectoryError::Locked { .. } if package::is_service(Some(Path::new(package::CONFIG)), path) => {
             let message = format!("the member still runs. Stop it first:\n  {}\n  {}", package::STOP, own_command());
@@ -160,35 +162,35 @@ fn unreadable_disk_error(path: &Path, error: JournalError) -> CommandError {
 }
 
 /// The `ios recover build` command line, with each path made absolute if possible.
-fn build_command(global: &Global, disks: &[PathBuf], to: &Path) -> String {
-    let disks: Vec<String> = disks.iter().map(|disk| path_text(disk)).collect();
-    let to = if to.as_os_str() == "-" { "-".to_owned() } else { path_text(to) };
+fn build_command_line(global: &Global, disks: &[PathBuf], to: &Path) -> String {
+    let disks: Vec<String> = disks.iter().map(|disk| absolute_path_text(disk)).collect();
+    let to = if to.as_os_str() == "-" { "-".to_owned() } else { absolute_path_text(to) };
     format!("{} recover build {} --to {to}{}", quoted(&program()), disks.join(" "), cluster_options(global))
 }
 
-fn path_text(path: &Path) -> String {
+fn absolute_path_text(path: &Path) -> String {
     quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()))
 }
 
 /// The options with which the next command reaches the same cluster.
 fn cluster_options(global: &Global) -> String {
-    let config = global.config.iter().map(|path| format!(" --config {}", path_text(path)));
+    let config = global.config.iter().map(|path| format!(" --config {}", absolute_path_text(path)));
     let endpoints = global.endpoints.iter().map(|endpoint| format!(" --endpoints {}", quoted(endpoint)));
     let files = ["--cacert", "--cert", "--cert-key"].into_iter().zip(global.tls.variables());
     let explicit_files =
         files.filter(|(_, (variable, path))| !path.is_empty() && std::env::var_os(variable).as_ref() != Some(path));
-    let tls = explicit_files.map(|(option, (_, path))| format!(" {option} {}", path_text(Path::new(&path))));
+    let tls = explicit_files.map(|(option, (_, path))| format!(" {option} {}", absolute_path_text(Path::new(&path))));
     config.chain(endpoints).chain(tls).collect()
 }
 
 // ---- Reading.
 
 /// The surviving disks, and the state recovered from them.
-struct Disks {
+struct SurvivingDisks {
     /// One table row for each disk.
-    rows: Vec<Vec<String>>,
+    table_rows: Vec<Vec<String>>,
     /// One JSON object for each disk.
-    objects: Vec<Value>,
+    json_objects: Vec<Value>,
     recovery: Recovery<Store>,
     cluster: ClusterId,
     /// False if every disk has lost its identity.
@@ -196,7 +198,7 @@ struct Disks {
     /// The member of each disk, with its directory.
     directories_by_member: Vec<(NodeId, PathBuf)>,
     /// The directories of corrupted disks, except for retired ones.
-    corrupted: Vec<String>,
+    corrupted_directories: Vec<String>,
     /// The addresses of the members. Those recorded on the disks take precedence over those in the configuration file.
     members: BTreeMap<NodeId, Addresses>,
     /// Voters whose disks are missing.
@@ -209,15 +211,15 @@ struct Disks {
     last_written: Option<UnixTime>,
 }
 
-impl Disks {
+impl SurvivingDisks {
     fn read(global: &Global, paths: &[PathBuf]) -> Result<Self, CommandError> {
-        let config = connection::file(global)?;
+        let config = connection::read_cluster_file(global)?;
         let mut recovery = Recovery::default();
         let mut rows = Vec::new();
         let mut objects = Vec::new();
         let mut directories_by_member = Vec::new();
         let mut last_written = None;
-        let mut directories = paths.iter().map(|path| open(path)).collect::<Result<Vec<_>, _>>()?;
+        let mut directories = paths.iter().map(|path| open_data_directory(path)).collect::<Result<Vec<_>, _>>()?;
         let lacks_identity: Vec<bool> = directories.iter_mut().map(|disk| identity_in(disk).is_err()).collect();
         let mut order = Vec::from_iter(paths.iter().enumerate());
         order.sort_by_key(|(position, _)| lacks_identity[*position]);
@@ -239,30 +241,30 @@ impl Disks {
                 corrupted.extend(disk.is_corrupted().then(|| path.display().to_string()));
                 ensure_members_listed(global, &disk.identity)?;
             }
-            let written_at = disk.written();
-            rows.push(row(path, &disk, written_at));
+            let written_at = disk.last_write_time();
+            rows.push(disk_row(path, &disk, written_at));
             objects.push(json!({
                 "id": disk.identity.node.0, "sealed": disk.is_sealed, "committed": disk.commit_index().0,
-                "last": disk.last().0, "written": written_at.map(utc), "directory": path.display().to_string(),
+                "last": disk.last().0, "written": written_at.map(format_utc), "directory": path.display().to_string(),
             }));
             directories_by_member.push((disk.identity.node, path.clone()));
             last_written = last_written.max(written_at);
             recovery.add(disk).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         }
         while recovery.execute_next().is_some() {}
-        let missing = recovery.missing();
+        let missing = recovery.missing_voters();
         let is_complete = recovery.is_complete();
         let mut members = config.options.addresses;
         members.extend(directories.iter().flat_map(|directory| directory.metadata().addresses));
         let cluster = recovery.cluster().expect("at least one disk was added");
         Ok(Self {
-            rows,
-            objects,
+            table_rows: rows,
+            json_objects: objects,
             recovery,
             cluster,
             is_cluster_known: lacks_identity.contains(&false),
             directories_by_member,
-            corrupted,
+            corrupted_directories: corrupted,
             members,
             missing,
             is_complete,
@@ -271,17 +273,22 @@ impl Disks {
         })
     }
 
-    fn text(&self) -> String {
-        let table = columns(&["MEMBER", "SEALED", "COMMITTED", "LAST", "WRITTEN", "DIRECTORY"], &self.rows);
-        format!("{table}{}", self.verdict())
+    fn to_text(&self) -> String {
+        let table = format_table(&["MEMBER", "SEALED", "COMMITTED", "LAST", "WRITTEN", "DIRECTORY"], &self.table_rows);
+        format!("{table}{}", self.completeness_verdict())
     }
 
-    fn json(&self) -> Value {
+    fn to_json(&self) -> Value {
         let missing: Vec<u8> = self.missing.iter().map(|node| node.0).collect();
-        json!({ "disks": self.objects, "complete": self.is_complete, "missing": missing, "verdict": self.verdict() })
+        json!({
+            "disks": self.json_objects,
+            "complete": self.is_complete,
+            "missing": missing,
+            "verdict": self.completeness_verdict(),
+        })
     }
 
-    fn verdict(&self) -> String {
+    fn completeness_verdict(&self) -> String {
         if self.is_complete {
             return "nothing acknowledged is missing: each quorum that may have stored a write includes one of these \
                     disks"
@@ -299,10 +306,10 @@ impl Disks {
         };
         let lost_writes = self
             .last_written
-            .map(|time| format!(". Later writes may be lost, and those after {} certainly are", utc(time)))
+            .map(|time| format!(". Later writes may be lost, and those after {} certainly are", format_utc(time)))
             .unwrap_or_default();
         let hint = |path| format!("\n{path} is damaged or incomplete. If it is a copy, copy the original again");
-        let corruption: String = self.corrupted.iter().map(hint).collect();
+        let corruption: String = self.corrupted_directories.iter().map(hint).collect();
         format!(
             "acknowledged writes may be missing, because {reason}. If you can read another disk, add it\n\
              everything up to index {certain_index} is certain{lost_writes}{corruption}"
@@ -310,17 +317,17 @@ impl Disks {
     }
 }
 
-fn utc(time: UnixTime) -> String {
+fn format_utc(time: UnixTime) -> String {
     format!("{time:.0}")
 }
 
-fn row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<UnixTime>) -> Vec<String> {
+fn disk_row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<UnixTime>) -> Vec<String> {
     vec![
         disk.identity.node.to_string(),
         if disk.is_sealed { "yes" } else { "no" }.to_owned(),
         disk.commit_index().to_string(),
         disk.last().to_string(),
-        written_at.map_or("-".to_owned(), utc),
+        written_at.map_or("-".to_owned(), format_utc),
         path.display().to_string(),
     ]
 }
@@ -331,11 +338,11 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     let Build { data: paths, to, loss } = arguments;
     let target = Target::of(to)?;
     signals::clean_up_on_stop()?;
-    let mut disks = Disks::read(global, paths)?;
-    let mut report = disks.json();
-    let dead = loss.dead(&disks.members)?;
+    let mut disks = SurvivingDisks::read(global, paths)?;
+    let mut report = disks.to_json();
+    let dead = loss.dead_members(&disks.members)?;
     if !is_json(global) {
-        print_for_user(&target, &disks.text())?;
+        print_for_user(&target, &disks.to_text())?;
     }
     // Without any state, neither sealing nor `--accept-loss` would help, so fail before either is suggested.
     if disks.recovery.state().is_none() {
@@ -351,7 +358,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         disks.recovery.declare_lost(dead);
         while disks.recovery.execute_next().is_some() {}
         // Replaying more of the log can reach a later epoch with other voters. Their disks may be missing too.
-        let also_missing = disks.recovery.missing();
+        let also_missing = disks.recovery.missing_voters();
         if !also_missing.is_empty() {
             return Err(data_loss_error(global, arguments, dead.union(also_missing)));
         }
@@ -361,7 +368,8 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         if let Some((_, path)) =
             disks.directories_by_member.iter().find(|(node, _)| error == RecoveryError::NotSealed(*node))
         {
-            let seal = format!("{} recover seal {}{}", quoted(&program()), path_text(path), cluster_options(global));
+            let seal =
+                format!("{} recover seal {}{}", quoted(&program()), absolute_path_text(path), cluster_options(global));
             message += &format!(". Seal it, and if this is a copy, also the original:\n  {seal}");
         }
         CommandError::new(Exit::NotDone, message)
@@ -369,7 +377,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     // The backup records the time of the recovered state, so that the operator can tell whether another backup is
     // newer.
     let origin = (disks.cluster, disks.directories_by_member[0].0);
-    let time = state.service().time_of_day().filter(|time| time.is_known());
+    let time = state.service().wall_clock_time().filter(|time| time.is_known());
     let Head { revision, index, .. } = file::write(&target, origin, time, &mut state, &history)?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
@@ -377,11 +385,13 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         false => print_for_user(&target, &format!("{}: revision {revision}, index {index}", to.display()))?,
     }
     if disks.are_retired {
-        notice("if the cluster still runs, compare `ios export --archive FILE` with `ios export`. Only if it is lost,");
+        print_notice(
+            "if the cluster still runs, compare `ios export --archive FILE` with `ios export`. Only if it is lost,",
+        );
     }
     print_restore_commands(
         global,
-        &if target.is_stream() { "FILE".to_owned() } else { path_text(to) },
+        &if target.is_stream() { "FILE".to_owned() } else { absolute_path_text(to) },
         &disks.directories_by_member,
     )?;
     Ok(Exit::Ok)
@@ -391,28 +401,31 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
 fn print_restore_commands(global: &Global, file: &str, disks: &[(NodeId, PathBuf)]) -> Result<(), CommandError> {
     let restore = format!("{} restore {file}", quoted(&program()));
     let is_packaged = package::is_service(global.config.as_deref(), Path::new(package::DATA));
-    notice(
+    print_notice(
         "bootstrap the new cluster with this file. Copy it to the same path on the machine of each member, and run:",
     );
-    if open(&disks[0].1)?.metadata().addresses.values().any(|member| member.name.is_some()) {
-        notice(format_args!("  {restore} --for-etcd --data EMPTY_DIRECTORY"));
+    if open_data_directory(&disks[0].1)?.metadata().addresses.values().any(|member| member.name.is_some()) {
+        print_notice(format_args!("  {restore} --for-etcd --data EMPTY_DIRECTORY"));
         return Ok(());
     }
-    for member in connection::file(global)?.members {
+    for member in connection::read_cluster_file(global)?.members {
         let id = member.id.0;
         let host = host_of(&member.client);
         if is_packaged {
             let has_disk = disks.iter().any(|(node, _)| *node == member.id);
             let mut commands = vec![package::STOP.to_owned()];
-            commands.extend(has_disk.then(|| move_aside(package::DATA)));
+            commands.extend(has_disk.then(|| move_aside_command(package::DATA)));
             commands.extend([format!("{restore} --id {id}"), package::ENABLE.to_owned()]);
             for command in commands {
-                notice(format_args!("  {command}  # as root on {host}"));
+                print_notice(format_args!("  {command}  # as root on {host}"));
             }
         } else {
-            let config =
-                global.config.as_deref().map(|path| format!(" --config {}", path_text(path))).unwrap_or_default();
-            notice(format_args!("  {restore} --id {id}{config} --data EMPTY_DIRECTORY  # on {host}"));
+            let config = global
+                .config
+                .as_deref()
+                .map(|path| format!(" --config {}", absolute_path_text(path)))
+                .unwrap_or_default();
+            print_notice(format_args!("  {restore} --id {id}{config} --data EMPTY_DIRECTORY  # on {host}"));
         }
     }
     Ok(())
@@ -426,7 +439,7 @@ fn execute_retired_disks(
     recovery: &mut Recovery<Store>,
 ) -> Result<(), CommandError> {
     if !arguments.loss.accept_loss {
-        let command = build_command(global, &arguments.data, &arguments.to);
+        let command = build_command_line(global, &arguments.data, &arguments.to);
         let message = format!("nothing was written. To save what these disks hold:\n  {command} --accept-loss");
         return Err(CommandError::new(Exit::NotDone, message));
     }
@@ -443,7 +456,7 @@ fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: Nod
         "nothing was written. A backup may have more than these disks. If the missing data is lost for good, go on \
          without it by running the command below. The members of missing disks must never come back, or there will \
          be two clusters:\n  {} --accept-loss{dead}",
-        build_command(global, data, to)
+        build_command_line(global, data, to)
     );
     CommandError::new(Exit::NotDone, message)
 }

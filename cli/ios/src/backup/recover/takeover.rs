@@ -1,17 +1,17 @@
 //! `ios recover takeover` turns a stopped member into a cluster of one, and `ios recover resume` ends a member's
 //! quarantine. Both need only the data directory.
 
-use super::{arguments::Loss, cluster_options, is_json, open, path_text};
+use super::{absolute_path_text, arguments::Loss, cluster_options, is_json, open_data_directory};
 use crate::{
     connection,
     exit::{CommandError, Exit},
     options::Global,
-    process::output::{line, notice},
+    process::output::{print_line, print_notice},
     server::auto_tls,
     server::serve::report_owner,
 };
 use iosdb_admin::{members::member_names, package};
-use iosdb_config::shell_commands::{move_aside, program, quoted};
+use iosdb_config::shell_commands::{move_aside_command, program, quoted};
 use iosdb_core::{
     Addresses, NodeId,
     lifecycle::{Metadata, TakeoverRejection},
@@ -34,8 +34,8 @@ use std::{
 };
 
 pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandError> {
-    let (id, metadata) =
-        open(data).map(|mut disk| (identity_in(&mut disk).ok().map(|identity| identity.node), disk.metadata()))?;
+    let (id, metadata) = open_data_directory(data)
+        .map(|mut disk| (identity_in(&mut disk).ok().map(|identity| identity.node), disk.metadata()))?;
     // Listen at this member's peer address, so that another member that takes over at the same time finds this one. If
     // the address cannot be bound, for example because the directory was copied to another machine, any port is used.
     let peer_address = id.and_then(|id| metadata.addresses.get(&id)?.peer.as_ref());
@@ -43,18 +43,20 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     let socket = Port::tcp(address.map_or("127.0.0.1:0".to_owned(), |address| address.to_string())).bind("peers");
     let socket = socket.map_err(|error| CommandError::server(ServerError::Listen(error)))?;
     let to_command_error = |error| takeover_error(global, data, error);
-    let takeover = match Takeover::<Store>::begin(&config(global, data, &metadata)?, vec![socket]) {
+    let takeover = match Takeover::<Store>::begin(&server_config(global, data, &metadata)?, vec![socket]) {
         // An earlier attempt has committed, and the member has not started since.
         Err(TakeoverError::Recovery(RecoveryError::NotBootstrapped(_))) if !metadata.ancestry.ancestors.is_empty() => {
-            return already_done(global, data, id, &metadata);
+            return report_already_done(global, data, id, &metadata);
         }
         result => result.map_err(to_command_error)?,
     };
-    let check_result = takeover.check(loss.accept_loss.then_some(loss.dead(takeover.survivor.members())?));
+    let check_result = takeover.check(loss.accept_loss.then_some(loss.dead_members(takeover.survivor.members())?));
     match &check_result {
-        Err(TakeoverError::Rejected(TakeoverRejection::Alone)) => return already_done(global, data, id, &metadata),
+        Err(TakeoverError::Rejected(TakeoverRejection::Alone)) => {
+            return report_already_done(global, data, id, &metadata);
+        }
         Ok(()) | Err(TakeoverError::Rejected(TakeoverRejection::Loss(_))) => {
-            takeover.describe_loss().iter().for_each(notice)
+            takeover.describe_loss().iter().for_each(print_notice)
         }
         Err(_) => {}
     }
@@ -70,25 +72,32 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
         "{id} has taken over, as a cluster of one. The old files are in {}.old.*",
         Directory::disk_path(data).display()
     );
-    line(if is_json(global) { report.to_string() } else { text })?;
-    notice("start this member as before, and restart its clients: sessions have ended, and leases have new ids");
-    notice("as after a restore, the revision has jumped ahead, and earlier revisions cannot be read or watched");
-    notice("old members go into quarantine when they reach it. A site that is only cut off goes on taking writes");
+    print_line(if is_json(global) { report.to_string() } else { text })?;
+    print_notice("start this member as before, and restart its clients: sessions have ended, and leases have new ids");
+    print_notice("as after a restore, the revision has jumped ahead, and earlier revisions cannot be read or watched");
+    print_notice(
+        "old members go into quarantine when they reach it. A site that is only cut off goes on taking writes",
+    );
     print_rejoin_commands(data, id, &Metadata { former_roles, ..metadata });
     Ok(Exit::Ok)
 }
 
 /// Reports that there is nothing to do, because the member is already a cluster of one.
-fn already_done(global: &Global, data: &Path, id: Option<NodeId>, metadata: &Metadata) -> Result<Exit, CommandError> {
+fn report_already_done(
+    global: &Global,
+    data: &Path,
+    id: Option<NodeId>,
+    metadata: &Metadata,
+) -> Result<Exit, CommandError> {
     id.into_iter().for_each(|id| print_rejoin_commands(data, id, metadata));
     let text = format!("nothing to do: {}. Start it as before", TakeoverRejection::Alone);
-    line(if is_json(global) { json!({ "taken_over": false }).to_string() } else { text }).map(|()| Exit::Ok)
+    print_line(if is_json(global) { json!({ "taken_over": false }).to_string() } else { text }).map(|()| Exit::Ok)
 }
 
-fn config(global: &Global, data: &Path, metadata: &Metadata) -> Result<ServerConfig, CommandError> {
-    let mut file = connection::file(global)?;
+fn server_config(global: &Global, data: &Path, metadata: &Metadata) -> Result<ServerConfig, CommandError> {
+    let mut file = connection::read_cluster_file(global)?;
     file.options.addresses.retain(|_, _| global.config.is_some());
-    let peer_tls = metadata.peer_tls.clone().map(dialing_settings).transpose()?;
+    let peer_tls = metadata.peer_tls.clone().map(outgoing_tls_settings).transpose()?;
     let peers = file.members.into_iter().map(|member| (member.id, member.peer)).collect();
     let config = ServerConfig::new(NodeId(0), file.configuration, peers, String::new(), data.to_owned());
     Ok(ServerConfig { options: file.options, peer_tls, ..config })
@@ -96,9 +105,9 @@ fn config(global: &Global, data: &Path, metadata: &Metadata) -> Result<ServerCon
 
 /// The TLS settings for connections to the other members. `files` is the value of [`Metadata::peer_tls`]: the paths of
 /// the certificate, the key and the CA, each empty if unset.
-fn dialing_settings(files: [String; 3]) -> Result<TlsSettings, CommandError> {
+fn outgoing_tls_settings(files: [String; 3]) -> Result<TlsSettings, CommandError> {
     let [certificate, key, ca] = files.map(|path| (!path.is_empty()).then(|| PathBuf::from(path)));
-    let generated = certificate.is_none().then(auto_tls::for_peers).transpose();
+    let generated = certificate.is_none().then(auto_tls::generate_for_peers).transpose();
     Ok(TlsSettings {
         certificate: certificate.unwrap_or("the generated certificate".into()),
         key: key.unwrap_or("the generated key".into()),
@@ -111,7 +120,7 @@ fn dialing_settings(files: [String; 3]) -> Result<TlsSettings, CommandError> {
 
 /// Converts the error of a takeover into a command error that tells the operator what to do next.
 fn takeover_error(global: &Global, data: &Path, error: TakeoverError) -> CommandError {
-    let command = |step| format!("{} recover {step} {}", quoted(&program()), path_text(data));
+    let command = |step| format!("{} recover {step} {}", quoted(&program()), absolute_path_text(data));
     let hint = match error {
         TakeoverError::Server(error) => return CommandError::server(error),
         TakeoverError::Rejected(TakeoverRejection::Loss(missing)) => {
@@ -155,7 +164,7 @@ fn print_rejoin_commands(
         let peer = quoted(peer.as_deref().unwrap_or("HOST:PORT"));
         let reserve =
             format!("{ios} member reserve {} --peer {peer} --promote{placement_flags} --endpoints {endpoint}", id.0);
-        notice(match name {
+        print_notice(match name {
             Some(name) => format!(
                 "to bring {name} back, stop it, move its directory `member` away, run this, and start it with the \
                  settings that are printed:\n  etcdctl --endpoints={endpoint} member add {} --peer-urls={}",
@@ -167,7 +176,7 @@ fn print_rejoin_commands(
                  {}\n  [ ! -e {}/member ] || {}\n  {reserve}\n  {}",
                 package::STOP,
                 package::DATA,
-                move_aside(package::DATA),
+                move_aside_command(package::DATA),
                 package::ENABLE
             ),
             None => format!(
@@ -176,7 +185,7 @@ fn print_rejoin_commands(
         });
         if let Some(name) = name.as_ref().filter(|_| !placement_flags.is_empty()) {
             let member_argument = quoted(&role.map_or(name.clone(), |role| format!("{name}={role}")));
-            notice(format_args!(
+            print_notice(format_args!(
                 "and once it is ready:\n  {ios} member set {member_argument}{zone} --force --endpoints {endpoint}"
             ));
         }
@@ -185,7 +194,7 @@ fn print_rejoin_commands(
 
 pub fn resume(global: &Global, data: &Path) -> Result<Exit, CommandError> {
     if let Some(quarantine) =
-        Directory::peek_identity(data).and_then(|identity| Quarantine::of_mark(identity.incarnation))
+        Directory::peek_identity(data).and_then(|identity| Quarantine::from_marker_incarnation(identity.incarnation))
     {
         return Err(CommandError::new(
             Exit::NotDone,
@@ -193,7 +202,7 @@ pub fn resume(global: &Global, data: &Path) -> Result<Exit, CommandError> {
         ));
     }
     let lifted_quarantine = Directory::resume(data).map_err(|error| CommandError::server(error.into()))?;
-    line(match lifted_quarantine {
+    print_line(match lifted_quarantine {
         _ if is_json(global) => json!({ "resumed": lifted_quarantine.is_some() }).to_string(),
         Some(quarantine) => format!("this member resumes, although {quarantine}"),
         None => "nothing to do: this member is not in quarantine".to_owned(),

@@ -10,7 +10,7 @@ use crate::{
     exit::{CommandError, Exit},
     monitoring::check_access,
     options::{Format, Global},
-    process::output::{data, line, notice},
+    process::output::{print_bytes, print_line, print_notice},
 };
 use clap::Args;
 use iosdb_admin::{members::query_all, survival::ClusterSurvival};
@@ -28,11 +28,16 @@ pub struct Quorum {
     nodes: Option<u8>,
     /// The round trip between two zones of the file, such as east/west=60ms. A time alone applies within each zone,
     /// and is 200us by default
-    #[arg(long, value_name = "ZONE/ZONE=TIME", value_delimiter = ',', value_parser = plan::delay, requires = "plan")]
+    #[arg(
+        long,
+        value_name = "ZONE/ZONE=TIME",
+        value_delimiter = ',', value_parser = plan::parse_delay,
+        requires = "plan"
+    )]
     round_trip: Vec<(String, Nanos)>,
     /// How long a sync takes in a zone of the file, such as east=5ms. A time alone applies to all others, and is 1ms by
     /// default
-    #[arg(long, value_name = "ZONE=TIME", value_delimiter = ',', value_parser = plan::delay, requires = "plan")]
+    #[arg(long, value_name = "ZONE=TIME", value_delimiter = ',', value_parser = plan::parse_delay, requires = "plan")]
     sync: Vec<(String, Nanos)>,
     /// Print a scenario for `sim replay` that loses each zone in turn
     #[arg(long)]
@@ -50,13 +55,15 @@ pub fn run(global: &Global, arguments: &Quorum) -> Result<Exit, CommandError> {
         }
     };
     if arguments.scenario {
-        data(scenario::text(&cluster).map_err(|reason| CommandError::new(Exit::NotDone, reason))?.as_bytes())?;
+        print_bytes(
+            scenario::scenario_text(&cluster).map_err(|reason| CommandError::new(Exit::NotDone, reason))?.as_bytes(),
+        )?;
     } else if global.output == Some(Format::Json) {
-        line(to_json(&cluster))?;
+        print_line(to_json(&cluster))?;
     } else {
-        to_lines(&cluster).into_iter().try_for_each(line)?;
+        to_lines(&cluster).into_iter().try_for_each(print_line)?;
         if cluster.delays.syncs.is_empty() && arguments.plan.is_some() && cluster.layout.zones.len() > 1 {
-            notice("to see what a write costs, add --round-trip ZONE/ZONE=TIME for each pair of zones");
+            print_notice("to see what a write costs, add --round-trip ZONE/ZONE=TIME for each pair of zones");
         }
     }
     Ok(Exit::Ok)
@@ -71,14 +78,14 @@ fn sites(layout: &Layout) -> Vec<(String, NodeSet)> {
 
 /// The leaders to consider, each with the name of its site. In a running cluster, that is the current leader. In a
 /// plan, it is one member of each site whose role allows it to lead.
-fn leaders(ClusterSurvival { layout, leader, .. }: &ClusterSurvival) -> Vec<(String, NodeId)> {
-    let candidates = leader.map_or(layout.leaders(), NodeSet::only);
+fn candidate_leaders(ClusterSurvival { layout, leader, .. }: &ClusterSurvival) -> Vec<(String, NodeId)> {
+    let candidates = leader.map_or(layout.preferred_leaders(), NodeSet::only);
     let first = |(name, members): (String, NodeSet)| Some((name, members.intersection(candidates).iter().next()?));
     sites(layout).into_iter().filter_map(first).collect()
 }
 
 /// The latency of a write from each site that has a working member, the fastest first.
-fn write_times(cluster: &ClusterSurvival, leader: NodeId) -> Vec<(Nanos, String)> {
+fn write_latencies(cluster: &ClusterSurvival, leader: NodeId) -> Vec<(Nanos, String)> {
     let ClusterSurvival { layout, delays, .. } = cluster;
     let time =
         |members: NodeSet| members.iter().filter_map(|member| layout.write_latency(delays, leader, member)).min();
@@ -90,9 +97,9 @@ fn write_times(cluster: &ClusterSurvival, leader: NodeId) -> Vec<(Nanos, String)
 }
 
 /// The site outside `zone` that first stores a write of a leader in `zone`, and how long after the leader has sent it.
-fn nearest_copy(cluster: &ClusterSurvival, zone: NodeSet) -> Option<(Nanos, String)> {
+fn nearest_remote_copy(cluster: &ClusterSurvival, zone: NodeSet) -> Option<(Nanos, String)> {
     let ClusterSurvival { layout, delays, lags, .. } = cluster;
-    let (_, leader) = leaders(cluster).into_iter().find(|(_, leader)| zone.contains(*leader))?;
+    let (_, leader) = candidate_leaders(cluster).into_iter().find(|(_, leader)| zone.contains(*leader))?;
     let lag = |id: NodeId| {
         let replication_time = Nanos(delays.round_trip(leader, id)?.0 / 2) + *delays.syncs.get(&id)?;
         Some(replication_time.max(lags.get(&id).copied().unwrap_or_default()))
@@ -103,40 +110,42 @@ fn nearest_copy(cluster: &ClusterSurvival, zone: NodeSet) -> Option<(Nanos, Stri
 }
 
 /// Formats a duration in milliseconds. It is only an estimate, so it has a decimal place only below 10 ms.
-fn milliseconds(time: Nanos) -> String {
+fn format_milliseconds(time: Nanos) -> String {
     let time = time.0 as f64 / 1e6;
     format!("{time:.*} ms", usize::from(time < 9.95))
 }
 
 /// The rows of the report: each pairs a failure, such as "lose east", with its effect on the cluster.
-fn losses(cluster: &ClusterSurvival) -> Vec<(String, String)> {
+fn failure_effects(cluster: &ClusterSurvival) -> Vec<(String, String)> {
     let layout = &cluster.layout;
     let down = cluster.lost();
     let survival = layout.survival(down);
     let more = if down.is_empty() { "" } else { " more" };
     let count = |count: usize| format!("{count}{more} member{}", if count == 1 { "" } else { "s" });
-    let fate = |lost: NodeSet| match lost.union(down) {
+    let effect_of_losing = |lost: NodeSet| match lost.union(down) {
         all if all == layout.members() => "stops; only a backup is left".to_owned(),
-        lost => layout.impact(lost).to_string(),
+        lost => layout.impact_of_losing(lost).to_string(),
     };
-    if survival.stopping.is_empty() {
-        return vec![("now".to_owned(), fate(NodeSet::EMPTY))];
+    if survival.smallest_outage_set.is_empty() {
+        return vec![("now".to_owned(), effect_of_losing(NodeSet::EMPTY))];
     }
     let mut rows = Vec::new();
-    if survival.failures() > 0 {
-        rows.push((format!("lose any {}", count(survival.failures())), "goes on".to_owned()));
+    if survival.tolerated_failures() > 0 {
+        rows.push((format!("lose any {}", count(survival.tolerated_failures())), "goes on".to_owned()));
     }
-    let shows_data_loss =
-        survival.losing.len() > survival.stopping.len() && survival.losing.union(down) != layout.members();
-    for lost in [survival.stopping].into_iter().chain(shows_data_loss.then_some(survival.losing)) {
+    let shows_data_loss = survival.smallest_data_loss_set.len() > survival.smallest_outage_set.len()
+        && survival.smallest_data_loss_set.union(down) != layout.members();
+    for lost in
+        [survival.smallest_outage_set].into_iter().chain(shows_data_loss.then_some(survival.smallest_data_loss_set))
+    {
         let names: Vec<String> = lost.iter().map(|id| id.to_string()).collect();
-        rows.push((format!("lose {}, such as {}", count(lost.len()), names.join(" ")), fate(lost)));
+        rows.push((format!("lose {}, such as {}", count(lost.len()), names.join(" ")), effect_of_losing(lost)));
     }
     for (zone, LossImpact { loses_writes, .. }) in survival.zones {
         let members = layout.zones[&zone];
-        let copy = nearest_copy(cluster, members).filter(|_| loses_writes);
-        let lag_text = copy.map(|(lag, site)| format!(" ({site} is {} behind)", milliseconds(lag)));
-        rows.push((format!("lose {zone}"), fate(members) + &lag_text.unwrap_or_default()));
+        let copy = nearest_remote_copy(cluster, members).filter(|_| loses_writes);
+        let lag_text = copy.map(|(lag, site)| format!(" ({site} is {} behind)", format_milliseconds(lag)));
+        rows.push((format!("lose {zone}"), effect_of_losing(members) + &lag_text.unwrap_or_default()));
     }
     rows
 }
@@ -144,16 +153,16 @@ fn losses(cluster: &ClusterSurvival) -> Vec<(String, String)> {
 fn to_lines(cluster: &ClusterSurvival) -> Vec<String> {
     let mut lines: Vec<String> =
         cluster.down.iter().map(|(id, reason)| format!("{id} counts as lost: {reason}")).collect();
-    let losses = losses(cluster);
+    let losses = failure_effects(cluster);
     let width = losses.iter().map(|(loss, _)| loss.len()).max().unwrap_or(0);
-    lines.extend(losses.iter().map(|(loss, fate)| format!("{loss:<width$}  {fate}")));
-    let leaders = leaders(cluster);
+    lines.extend(losses.iter().map(|(loss, effect_of_losing)| format!("{loss:<width$}  {effect_of_losing}")));
+    let leaders = candidate_leaders(cluster);
     for (site, leader) in &leaders {
         let preposition = |name| if cluster.layout.zones.contains_key(name) { "in" } else { "at" };
-        let times = write_times(cluster, *leader);
+        let times = write_latencies(cluster, *leader);
         let times: Vec<_> = times
             .iter()
-            .map(|(time, origin)| format!("{} {} {origin}", milliseconds(*time), preposition(origin)))
+            .map(|(time, origin)| format!("{} {} {origin}", format_milliseconds(*time), preposition(origin)))
             .collect();
         let condition = if leaders.len() > 1 { format!(" while {site} leads") } else { String::new() };
         lines.extend((!times.is_empty()).then(|| format!("a write takes {}{condition}", times.join(", "))));
@@ -166,9 +175,9 @@ fn to_json(cluster: &ClusterSurvival) -> Value {
     let down = cluster.lost();
     let survival = layout.survival(down);
     let loss = |members: NodeSet| {
-        let LossImpact { loses_writes, progress } = layout.impact(members.union(down));
+        let LossImpact { loses_writes, progress } = layout.impact_of_losing(members.union(down));
         let progress = match progress {
-            Progress::GoesOn => "goes-on",
+            Progress::Continues => "goes-on",
             Progress::UntilElection => "until-election",
             Progress::Stops => "stops",
         };
@@ -177,22 +186,22 @@ fn to_json(cluster: &ClusterSurvival) -> Value {
     };
     let zone = |zone: &String| {
         let mut entry = loss(layout.zones[zone]);
-        entry["copy_behind_ns"] = nearest_copy(cluster, layout.zones[zone]).map(|(lag, _)| lag.0).into();
+        entry["copy_behind_ns"] = nearest_remote_copy(cluster, layout.zones[zone]).map(|(lag, _)| lag.0).into();
         (zone.clone(), entry)
     };
     let writes = |(_, leader): (String, NodeId)| {
         let times: BTreeMap<_, _> =
-            write_times(cluster, leader).into_iter().map(|(time, site)| (site, time.0)).collect();
+            write_latencies(cluster, leader).into_iter().map(|(time, site)| (site, time.0)).collect();
         (!times.is_empty()).then(|| json!({ "leader": leader.0, "takes_ns": times }))
     };
     json!({
         "quorum": layout.configuration.spec().quorum.to_string(),
         "members": layout.members().len(),
         "down": cluster.down.iter().map(|(id, reason)| json!({ "node": id.0, "why": reason })).collect::<Value>(),
-        "failures_survived": survival.failures(),
-        "fewest_that_stop": loss(survival.stopping),
-        "fewest_that_lose_writes": loss(survival.losing),
+        "failures_survived": survival.tolerated_failures(),
+        "fewest_that_stop": loss(survival.smallest_outage_set),
+        "fewest_that_lose_writes": loss(survival.smallest_data_loss_set),
         "zones": survival.zones.keys().map(zone).collect::<Value>(),
-        "writes": leaders(cluster).into_iter().filter_map(writes).collect::<Value>(),
+        "writes": candidate_leaders(cluster).into_iter().filter_map(writes).collect::<Value>(),
     })
 }

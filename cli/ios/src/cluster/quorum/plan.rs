@@ -3,7 +3,7 @@
 use super::Quorum;
 use crate::{
     exit::{CommandError, Exit},
-    options::duration_or_zero,
+    options::parse_duration_or_zero,
 };
 use iosdb_admin::survival::ClusterSurvival;
 use iosdb_config::ClusterFile;
@@ -18,13 +18,13 @@ const DEFAULT_SYNC_TIME: Nanos = Nanos::millis(1);
 const DELAY_MAX: Nanos = Nanos::secs(60);
 
 /// Parses `WHERE=TIME`, or `TIME` with an empty `WHERE`.
-pub(super) fn delay(text: &str) -> Result<(String, Nanos), String> {
+pub(super) fn parse_delay(text: &str) -> Result<(String, Nanos), String> {
     let (location, time) = text.split_once('=').unwrap_or(("", text));
-    let time = Some(duration_or_zero(time)?).filter(|time| *time <= DELAY_MAX);
+    let time = Some(parse_duration_or_zero(time)?).filter(|time| *time <= DELAY_MAX);
     Ok((location.to_owned(), time.ok_or(format!("a delay is at most {DELAY_MAX}"))?))
 }
 
-fn usage(message: impl ToString) -> CommandError {
+fn usage_error(message: impl ToString) -> CommandError {
     CommandError::new(Exit::Usage, message.to_string())
 }
 
@@ -32,12 +32,12 @@ fn usage(message: impl ToString) -> CommandError {
 pub(super) fn planned_cluster(plan: &str, arguments: &Quorum) -> Result<ClusterSurvival, CommandError> {
     if let Some(nodes) = arguments.nodes {
         let members = (0..nodes).map(NodeId).collect();
-        let quorum = plan.parse().map_err(usage)?;
+        let quorum = plan.parse().map_err(usage_error)?;
         let configuration = Configuration::new(ConfigurationSpec { members, quorum, ..Default::default() });
-        return with_delays(Layout::new(configuration.map_err(usage)?, []), &Options::default(), arguments);
+        return with_delays(Layout::new(configuration.map_err(usage_error)?, []), &Options::default(), arguments);
     }
     if plan.parse::<QuorumSpec>().is_ok() && !Path::new(plan).exists() {
-        return Err(usage(format!("a quorum system needs the number of members: ios quorum {plan} -n 3")));
+        return Err(usage_error(format!("a quorum system needs the number of members: ios quorum {plan} -n 3")));
     }
     let file = ClusterFile::load(Path::new(plan))?;
     with_delays(file.layout(), &file.options, arguments)
@@ -49,14 +49,15 @@ pub(super) fn with_delays(
     arguments: &Quorum,
 ) -> Result<ClusterSurvival, CommandError> {
     let needs_delays = arguments.scenario || !arguments.round_trip.is_empty() || !arguments.sync.is_empty();
-    let delays = if needs_delays { delays(&layout, arguments).map_err(usage)? } else { Delays::default() };
+    let delays =
+        if needs_delays { delays_from_arguments(&layout, arguments).map_err(usage_error)? } else { Delays::default() };
     let Options { heartbeat, election_timeout, .. } = *options;
     let down = Default::default();
     let lags = Default::default();
     Ok(ClusterSurvival { layout, leader: None, down, delays, lags, heartbeat, election_timeout })
 }
 
-fn delays(layout: &Layout, Quorum { round_trip, sync, .. }: &Quorum) -> Result<Delays, String> {
+fn delays_from_arguments(layout: &Layout, Quorum { round_trip, sync, .. }: &Quorum) -> Result<Delays, String> {
     let is_zone = |name: &str| layout.zones.contains_key(name);
     let is_pair = |name: &str| name.split_once('/').is_some_and(|(a, b)| a != b && is_zone(a) && is_zone(b));
     let unknown =

@@ -5,19 +5,19 @@ use iosdb_admin::survival::ClusterSurvival;
 use iosdb_core::{Nanos, NodeId, NodeSet, QuorumSpec};
 
 /// How long each outage lasts, and also the pause before it, in election timeouts.
-const PERIOD_TIMEOUTS: u64 = 20;
+const OUTAGE_ELECTION_TIMEOUTS: u64 = 20;
 /// The minimum time after the last outage, long enough for a preferred member to become the leader again.
 const HANDOVER_TIME: Nanos = Nanos::secs(30);
 /// The pause between two writes of a client.
 const THINK_TIME: Nanos = Nanos::millis(50);
 /// These tokens have another meaning in a scenario, as do names like `n0` and `c0`, so they cannot name a zone.
-const RESERVED: [&str; 11] =
+const RESERVED_TOKENS: [&str; 11] =
     ["all", "any", "auto", "follower", "it", "leader", "new", "none", "oneway", "rest", "same"];
 
 /// The name of a zone in the scenario. It gets a prefix if the parser would take it for something else.
 fn zone_token(name: &str) -> String {
     let is_endpoint = name.strip_prefix(['n', 'c']).is_some_and(|number| number.parse::<u8>().is_ok());
-    if is_endpoint || RESERVED.contains(&name) { format!("zone-{name}") } else { name.to_owned() }
+    if is_endpoint || RESERVED_TOKENS.contains(&name) { format!("zone-{name}") } else { name.to_owned() }
 }
 
 /// The median, rounded up to 10 µs because the measurements are no more precise than that.
@@ -32,15 +32,15 @@ fn directive(name: &str, arguments: &[String]) -> String {
 }
 
 /// Translates member ids to those of the simulator, which numbers its members consecutively from 0.
-fn renumbered(survival: &ClusterSurvival, members: NodeSet) -> NodeSet {
+fn to_simulator_ids(survival: &ClusterSurvival, members: NodeSet) -> NodeSet {
     members.iter().map(|id| NodeId(survival.layout.members().rank(id) as u8)).collect()
 }
 
 /// The `cluster` line of the scenario.
-fn cluster(survival: &ClusterSurvival, clients: usize) -> String {
+fn cluster_line(survival: &ClusterSurvival, clients: usize) -> String {
     let mut spec = survival.layout.configuration.spec().clone();
     if let QuorumSpec::Explicit { phase2, phase1 } = &mut spec.quorum {
-        phase2.iter_mut().chain(phase1).for_each(|set| *set = renumbered(survival, *set));
+        phase2.iter_mut().chain(phase1).for_each(|set| *set = to_simulator_ids(survival, *set));
     }
     let rank = |id| survival.layout.members().rank(id);
     let roles: Vec<String> = spec.roles.iter().map(|(id, role)| format!("n{}:{role}", rank(*id))).collect();
@@ -55,7 +55,7 @@ fn cluster(survival: &ClusterSurvival, clients: usize) -> String {
 }
 
 /// The lines that assign members and clients to zones, and set the latencies of links and disks.
-fn topology(survival: &ClusterSurvival, zones: &[(String, NodeSet)]) -> Result<String, String> {
+fn topology_lines(survival: &ClusterSurvival, zones: &[(String, NodeSet)]) -> Result<String, String> {
     let delays = &survival.delays;
     let round_trips = |sources: NodeSet, targets: NodeSet| {
         let pairs = sources.iter().flat_map(move |a| targets.iter().filter(move |b| *b != a).map(move |b| (a, b)));
@@ -66,7 +66,7 @@ fn topology(survival: &ClusterSurvival, zones: &[(String, NodeSet)]) -> Result<S
     let mut syncs = Vec::new();
     let mut fastest_sync = Nanos::FOREVER;
     for (client, (zone, ids)) in zones.iter().enumerate() {
-        let names: String = renumbered(survival, *ids).iter().map(|id| format!("{id},")).collect();
+        let names: String = to_simulator_ids(survival, *ids).iter().map(|id| format!("{id},")).collect();
         members.push(format!("{zone}={names}c{client}"));
         let sync = median(ids.iter().filter_map(|id| delays.syncs.get(&id).copied()));
         let sync = sync.ok_or(format!("no member of {zone} works, so its delays are unknown; see `ios doctor`"))?;
@@ -86,20 +86,20 @@ fn topology(survival: &ClusterSurvival, zones: &[(String, NodeSet)]) -> Result<S
 }
 
 /// The whole scenario. Fails if a delay that it needs has not been measured.
-pub(super) fn text(survival: &ClusterSurvival) -> Result<String, String> {
+pub(super) fn scenario_text(survival: &ClusterSurvival) -> Result<String, String> {
     let zones: Vec<_> = sites(&survival.layout).into_iter().map(|(name, ids)| (zone_token(&name), ids)).collect();
     let mut text = "# A rehearsal: each zone loses power in turn, while a client in each zone writes.\n\
                     # `sim replay FILE` prints the pauses and the latencies, and `--seed N` tries other elections.\n\
                     # With `reach=one` after `cluster`, a client stays with its member, as those of etcd do.\n\
                     expect ok\n"
         .to_owned();
-    text += &(cluster(survival, zones.len()) + &topology(survival, &zones)?);
+    text += &(cluster_line(survival, zones.len()) + &topology_lines(survival, &zones)?);
     let timeout = survival.election_timeout;
-    let candidates = survival.layout.leaders();
+    let candidates = survival.layout.preferred_leaders();
     let leader = survival.leader.filter(|leader| candidates.contains(*leader)).or(candidates.iter().next());
     let leader = leader.expect("a layout has a voter");
     let mut start = Nanos::ZERO;
-    let length = timeout.times(PERIOD_TIMEOUTS);
+    let length = timeout.times(OUTAGE_ELECTION_TIMEOUTS);
     // The leader's zone fails last, because leadership takes a long time to return to it.
     let mut losses = Vec::from_iter(&zones);
     losses.sort_by_key(|(_, members)| members.contains(leader));

@@ -27,7 +27,7 @@ fn plan(quorum: &str, members: &str, options: &str) -> Result<ClusterSurvival, C
     plan::with_delays(layout, &Options::default(), &command.quorum)
 }
 
-fn check(cluster: &ClusterSurvival, expect: Expect) {
+fn assert_report(cluster: &ClusterSurvival, expect: Expect) {
     expect.assert_eq(&(to_lines(cluster).join("\n") + "\n"));
 }
 
@@ -36,7 +36,7 @@ const DISTANT_COPY: &str = "west:voter west:voter west:voter east:reader east:re
 #[test]
 fn a_distant_copy_costs_nothing_and_is_behind() {
     let mut cluster = plan("majority", DISTANT_COPY, "--round-trip east/west=60ms --sync 2ms,east=10ms").unwrap();
-    check(
+    assert_report(
         &cluster,
         expect![[r#"
             lose any 1 member              goes on
@@ -49,7 +49,7 @@ fn a_distant_copy_costs_nothing_and_is_behind() {
     assert_eq!(to_json(&cluster)["writes"][0]["takes_ns"], json!({ "west": 2_200_000, "east": 62_200_000 }));
     cluster.lags = (4..7).map(|id| (NodeId(id), Nanos::secs(id.into()))).collect();
     cluster.down.insert(NodeId(3), "it does not answer");
-    check(
+    assert_report(
         &cluster,
         expect![[r#"
             n3 counts as lost: it does not answer
@@ -65,7 +65,7 @@ fn a_distant_copy_costs_nothing_and_is_behind() {
 fn each_effect_of_a_failure_is_described() {
     let pairs = "a:preferred b:voter c:voter d:voter";
     let far = "--round-trip a/b=10ms,c/d=10ms,a/c=80ms,a/d=80ms,b/c=80ms,b/d=80ms";
-    check(
+    assert_report(
         &plan("non-strict-majority", pairs, far).unwrap(),
         expect![[r#"
             lose any 1 member              goes on
@@ -77,7 +77,7 @@ fn each_effect_of_a_failure_is_described() {
             a write takes 11 ms in a, 21 ms in b, 91 ms in c, 91 ms in d
         "#]],
     );
-    check(
+    assert_report(
         &plan("fixed:3", "a:voter a:voter b:voter b:voter", "--round-trip a/b=9ms").unwrap(),
         expect![[r#"
             lose any 1 member                 goes on
@@ -89,7 +89,7 @@ fn each_effect_of_a_failure_is_described() {
             a write takes 10 ms in b, 19 ms in a while b leads
         "#]],
     );
-    check(
+    assert_report(
         &plan("majority", ":voter", "--sync 3ms").unwrap(),
         expect![[r#"
             lose 1 member, such as n1  stops; only a backup is left
@@ -121,7 +121,7 @@ fn delays_must_fit_the_zones() {
 fn a_rehearsal_loses_each_zone_in_turn() {
     let members = "west:preferred west:preferred east:voter east:voter rest:tiebreaker";
     let options = "--round-trip east/west=30ms,east/rest=50ms,rest/west=70ms --sync east=3ms";
-    let text = scenario::text(&plan("majority", members, options).unwrap()).unwrap();
+    let text = scenario::scenario_text(&plan("majority", members, options).unwrap()).unwrap();
     expect_test::expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../../sim/cli/tests/rehearsal.ios")]
         .assert_eq(&text);
 }
@@ -130,7 +130,7 @@ fn a_rehearsal_loses_each_zone_in_turn() {
 fn a_rehearsal_numbers_the_members_from_zero_and_has_the_same_leader() {
     let mut cluster = plan("explicit:q2=1+3/q1=3", ":voter :voter :voter", "--scenario").unwrap();
     cluster.leader = Some(NodeId(3));
-    let text = scenario::text(&cluster).unwrap();
+    let text = scenario::scenario_text(&cluster).unwrap();
     for expected in ["quorum=explicit:q2=0+2/q1=2 ", "zone-n3=n2,c2", "transfer leader n2"] {
         assert!(text.contains(expected), "{text}");
     }

@@ -52,7 +52,7 @@ pub struct EtcdClient {
 }
 
 /// Reads the certificates given on the command line for `url`.
-pub fn tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
+pub fn load_tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
     let ca_path = match (url.starts_with("https://"), &options.etcd_cacert) {
         (false, None) => return Ok(None),
         (true, Some(path)) => path,
@@ -118,7 +118,7 @@ impl EtcdClient {
     }
 
     /// One page of keys at `revision`, starting at `from`. Also returns whether more keys follow.
-    pub fn page(&mut self, from: &Bytes, revision: i64) -> Result<(Vec<KeyValue>, bool), CallError> {
+    pub fn read_page(&mut self, from: &Bytes, revision: i64) -> Result<(Vec<KeyValue>, bool), CallError> {
         loop {
             let limit = self.page_keys;
             let request =
@@ -139,7 +139,7 @@ impl EtcdClient {
     }
 
     /// The TTLs with which the given leases were granted. Expired leases are left out.
-    pub fn ttls(&mut self, leases: &[LeaseId]) -> Result<Vec<(LeaseId, Nanos)>, CallError> {
+    pub fn granted_ttls(&mut self, leases: &[LeaseId]) -> Result<Vec<(LeaseId, Nanos)>, CallError> {
         let mut ttls = Vec::new();
         for chunk in leases.chunks(CONCURRENT_CALLS_MAX) {
             let mut calls = Vec::new();
@@ -184,7 +184,7 @@ impl EtcdClient {
             match call.poll_next::<SnapshotResponse>()? {
                 Poll::Ready(Some(response)) => write(&response.blob)?,
                 Poll::Ready(None) => return Ok(()),
-                Poll::Pending if self.exchange(deadline)? => {}
+                Poll::Pending if self.flush_and_read(deadline)? => {}
                 Poll::Pending => return Err(CallError::unavailable("the snapshot does not arrive").into()),
             }
         }
@@ -211,7 +211,7 @@ impl EtcdClient {
                     return Err(CallError::unavailable(format!("the watch has ended: {}", response.cancel_reason)));
                 }
                 Poll::Ready(response) => return Ok(response),
-                Poll::Pending if self.exchange(deadline)? => {}
+                Poll::Pending if self.flush_and_read(deadline)? => {}
                 Poll::Pending => return Ok(None),
             }
         }
@@ -219,7 +219,7 @@ impl EtcdClient {
 
     /// Waits until `deadline`, and receives messages meanwhile.
     pub fn wait(&mut self, deadline: Time) -> Result<(), CallError> {
-        while self.exchange(deadline)? {}
+        while self.flush_and_read(deadline)? {}
         Ok(())
     }
 
@@ -260,14 +260,14 @@ impl EtcdClient {
 
     fn receive_or_time_out(&mut self) -> Result<(), CallError> {
         let deadline = self.now() + self.timeout;
-        match self.exchange(deadline)? {
+        match self.flush_and_read(deadline)? {
             true => Ok(()),
             false => Err(CallError::unavailable(format!("no answer for {}", self.timeout))),
         }
     }
 
     /// Flushes pending output, and waits for input until `deadline`. Returns whether any input arrived.
-    fn exchange(&mut self, deadline: Time) -> Result<bool, CallError> {
+    fn flush_and_read(&mut self, deadline: Time) -> Result<bool, CallError> {
         self.client.advance().map_err(CallError::unavailable)?;
         let output = self.client.take_output();
         self.stream.write_all(&output).and_then(|()| self.stream.flush()).map_err(CallError::unavailable)?;

@@ -12,7 +12,7 @@ use crate::{
     exit::{CommandError, Exit},
     kv_commands::{arguments::Etcd, dump::ttl_of},
     options::{Format, Global},
-    process::output::line,
+    process::output::print_line,
 };
 use bytes::Bytes;
 use iosdb_client::Store;
@@ -39,9 +39,9 @@ pub fn export(
 ) -> Result<Exit, CommandError> {
     let to_error = |error| CopyError::from(error).into_command_error();
     let mut etcd = connector(global, url, etcd_options)?().map_err(CopyError::into_command_error)?;
-    if !replace && !etcd.page(&FIRST_KEY, 0).map_err(to_error)?.0.is_empty() {
-        let message = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not have, add \
-                   --replace";
+    if !replace && !etcd.read_page(&FIRST_KEY, 0).map_err(to_error)?.0.is_empty() {
+        let message = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not \
+                   have, add --replace";
         return Err(CommandError::new(Exit::NotDone, message));
     }
     let mut export = Export { store, etcd };
@@ -51,14 +51,18 @@ pub fn export(
     })?;
     // etcdutl adds `bump` to etcd's current revision. The current revision may already be high after an earlier
     // rollback, so it is subtracted here.
-    let bump = revision.0.saturating_sub(export.etcd.revision().map_err(to_error)?.cast_unsigned()) + REVISION_MARGIN;
+    let revision_bump =
+        revision.0.saturating_sub(export.etcd.revision().map_err(to_error)?.cast_unsigned()) + REVISION_MARGIN;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {
-            line(json!({"operation": "export", "keys": keys, "revision": revision.0, "bump_revision": bump}))?;
+            print_line(
+                json!({"operation": "export", "keys": keys, "revision": revision.0, "bump_revision": revision_bump}),
+            )?;
         }
-        Format::Simple | Format::Table | Format::Wide => line(format_args!(
+        Format::Simple | Format::Table | Format::Wide => print_line(format_args!(
             "both stores have the same {keys} keys, as of revision {revision} of Ios\n\
-             before programs use etcd, restore it from its own snapshot with: --bump-revision {bump} --mark-compacted"
+             before programs use etcd, restore it from its own snapshot with: --bump-revision {revision_bump} \
+             --mark-compacted"
         ))?,
     }
     Ok(Exit::Ok)
@@ -82,7 +86,7 @@ struct EtcdCursor {
     /// The rest of the page that was last read from etcd.
     page: VecDeque<KeyValue>,
     /// Where the next page starts, or `None` after the last page.
-    next: Option<Bytes>,
+    next_page_start: Option<Bytes>,
 }
 
 impl Export<'_> {
@@ -96,7 +100,7 @@ impl Export<'_> {
             if !comparison.has_changed {
                 // Leases without keys are copied too, because clients may hold them.
                 let leases = self.store.leases()?;
-                self.grant(leases.into_iter().collect())?;
+                self.grant_leases(leases.into_iter().collect())?;
                 return Ok(comparison);
             }
         }
@@ -109,7 +113,7 @@ impl Export<'_> {
     /// One pass: compares etcd with Ios as it is now, and writes the differences to etcd.
     fn make_equal(&mut self) -> Result<Comparison, CopyError> {
         let mut revision = Revision(0);
-        let mut in_etcd = EtcdCursor { page: VecDeque::new(), next: Some(FIRST_KEY) };
+        let mut in_etcd = EtcdCursor { page: VecDeque::new(), next_page_start: Some(FIRST_KEY) };
         let mut keys = 0;
         let mut has_changed = false;
         for page in self.store.range("").pages(Part::Entries) {
@@ -129,7 +133,7 @@ impl Export<'_> {
             }
             let lease_of = |put: &PutRequest| LeaseId(put.lease.cast_unsigned());
             let expired_leases =
-                self.grant(puts.iter().map(lease_of).filter(|lease| *lease != LeaseId::NONE).collect())?;
+                self.grant_leases(puts.iter().map(lease_of).filter(|lease| *lease != LeaseId::NONE).collect())?;
             puts.retain(|put| !expired_leases.contains(&lease_of(put)));
             has_changed |= !puts.is_empty();
             for (put, result) in puts.iter().zip(self.etcd.call_all("/etcdserverpb.KV/Put", &puts)?) {
@@ -160,16 +164,18 @@ impl Export<'_> {
                 deletes.push(DeleteRangeRequest { key: etcd_entry.key, ..Default::default() });
             }
             self.etcd.call_all("/etcdserverpb.KV/DeleteRange", &deletes)?.into_iter().try_for_each(|result| result)?;
-            let Some(from) = in_etcd.next.take_if(|_| in_etcd.page.is_empty()) else { return Ok(has_changed) };
-            let (page, more) = self.etcd.page(&from, 0)?;
-            in_etcd.next = page.last().filter(|_| more).map(|last| key_after(&last.key));
+            let Some(from) = in_etcd.next_page_start.take_if(|_| in_etcd.page.is_empty()) else {
+                return Ok(has_changed);
+            };
+            let (page, more) = self.etcd.read_page(&from, 0)?;
+            in_etcd.next_page_start = page.last().filter(|_| more).map(|last| key_after(&last.key));
             in_etcd.page = page.into();
         }
     }
 
     /// Creates these leases in etcd with the same ids, unless they already exist there. Returns the leases that no
     /// longer exist in Ios.
-    fn grant(&mut self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, CopyError> {
+    fn grant_leases(&mut self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, CopyError> {
         let mut grants = Vec::new();
         let mut expired = BTreeSet::new();
         for lease in leases {

@@ -23,7 +23,7 @@ use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global, login::read_line},
     process::{
-        output::{columns, data, line, notice},
+        output::{format_table, print_bytes, print_line, print_notice},
         signals,
     },
 };
@@ -34,7 +34,7 @@ use iosdb_core::{LeaseId, Nanos, Revision, Time};
 use iosdb_gateway::{
     Code,
     client::CallError,
-    database::Access,
+    database::AuthState,
     messages::{
         etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
         mvccpb::{Event, KeyValue, event::EventType},
@@ -130,7 +130,7 @@ struct CopySummary {
 
 struct Import<'c> {
     store: &'c Store,
-    source: EtcdClient,
+    etcd: EtcdClient,
     /// The etcd leases that also exist in Ios, with their TTLs.
     leases: BTreeMap<LeaseId, Nanos>,
     /// When [`Self::sync_leases`] is next due.
@@ -146,7 +146,7 @@ fn connector(
     url: &str,
     options: &Etcd,
 ) -> Result<impl Fn() -> Result<EtcdClient, CopyError>, CommandError> {
-    let tls = client::tls(url, options)?;
+    let tls = client::load_tls(url, options)?;
     let login = match options.etcd_user.as_deref().map(|user| user.split_once(':').ok_or(user)) {
         Some(Ok((name, password))) => Some(AuthenticateRequest { name: name.into(), password: password.into() }),
         Some(Err(name)) => Some(AuthenticateRequest { name: name.into(), password: read_line("Password in etcd: ")? }),
@@ -171,8 +171,8 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
     let leases = BTreeMap::new();
     let refresh_at = Time::ZERO;
     let revision = Revision(0);
-    let mut import = Import { store, source, leases, refresh_at, revision, users: users::Users::default() };
-    import.begin(replace).map_err(CopyError::into_command_error)?;
+    let mut import = Import { store, etcd: source, leases, refresh_at, revision, users: users::Users::default() };
+    import.raise_revision_and_compact(replace).map_err(CopyError::into_command_error)?;
     let with_hint = |error: CommandError| {
         let message = format!("{error}; to resume, repeat the command with --replace");
         CommandError { message, ..error }
@@ -180,8 +180,10 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
     let summary = import.copy_with_retries().map_err(|error| with_hint(error.into_command_error()))?;
     let is_interrupted = interrupt_flag()?;
     let CopySummary { keys, revision, .. } = summary;
-    notice(format_args!("{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"));
-    notice("to switch: stop the programs that write to etcd, press Ctrl-C here, and wait for the last line");
+    print_notice(format_args!(
+        "{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"
+    ));
+    print_notice("to switch: stop the programs that write to etcd, press Ctrl-C here, and wait for the last line");
     let mut last_copy = Ok(summary);
     let mut last_error = String::new();
     while !is_interrupted.load(Ordering::Relaxed) {
@@ -192,22 +194,22 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
             Err(CopyError::Fatal(error)) => return Err(with_hint(error)),
             Err(CopyError::Unreachable(error)) => {
                 if last_error != error.message {
-                    notice(format_args!("{error}; trying again"));
+                    print_notice(format_args!("{error}; trying again"));
                     last_error = error.message;
                 }
                 #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
                 std::thread::sleep(RECONNECT_DELAY);
                 if let Ok(source) = connect() {
-                    import.source = source;
+                    import.etcd = source;
                 }
             }
         }
         last_copy = import.copy();
     }
     // Reconnect, because the token may have expired, and because the old connection has a watch that is no longer read.
-    import.source = connect().map_err(|error| with_hint(error.into_command_error()))?;
+    import.etcd = connect().map_err(|error| with_hint(error.into_command_error()))?;
     let summary = import.finish(global.login.name()).map_err(|error| with_hint(error.into_command_error()))?;
-    print(global, &summary, &import)?;
+    print_summary(global, &summary, &import)?;
     Ok(Exit::Ok)
 }
 
@@ -222,11 +224,11 @@ fn interrupt_flag() -> Result<Arc<AtomicBool>, CommandError> {
     Ok(is_interrupted)
 }
 
-fn print(global: &Global, summary: &CopySummary, import: &Import<'_>) -> Result<(), CommandError> {
+fn print_summary(global: &Global, summary: &CopySummary, import: &Import<'_>) -> Result<(), CommandError> {
     let CopySummary { revision, keys, .. } = summary;
     let leases = import.leases.len();
     let ios_revision = import.revision;
-    let Access { is_enabled, users, roles } = &import.users.access;
+    let AuthState { is_enabled, users, roles } = &import.users.access;
     let users = users.len();
     let roles = roles.len();
     let authentication = if *is_enabled { ", and authentication is on" } else { "" };
@@ -235,24 +237,24 @@ fn print(global: &Global, summary: &CopySummary, import: &Import<'_>) -> Result<
         _ => format!("; its {users} users and {roles} roles are copied{authentication}"),
     };
     match global.output.unwrap_or(Format::Simple) {
-        Format::Simple => line(format_args!(
+        Format::Simple => print_line(format_args!(
             "safe to switch: both stores have the same {keys} keys and {leases} leases, \
              as of revision {revision} of etcd{access}"
         )),
-        Format::Json => line(json!({
+        Format::Json => print_line(json!({
             "operation": "import", "keys": keys, "leases": leases, "etcd_revision": revision,
             "revision": ios_revision.0, "users": users, "roles": roles,
         })),
         Format::Table | Format::Wide => {
             let row = vec![keys.to_string(), leases.to_string(), revision.to_string(), ios_revision.to_string()];
-            data(columns(&["KEYS", "LEASES", "ETCD-REVISION", "REVISION"], &[row]).as_bytes())
+            print_bytes(format_table(&["KEYS", "LEASES", "ETCD-REVISION", "REVISION"], &[row]).as_bytes())
         }
     }
 }
 
 impl Import<'_> {
     /// Raises the revision of Ios, and compacts all lower revisions. Fails if Ios has keys and `replace` is not set.
-    fn begin(&mut self, replace: bool) -> Result<(), CopyError> {
+    fn raise_revision_and_compact(&mut self, replace: bool) -> Result<(), CopyError> {
         let keys = self.store.range("").count()?;
         if keys > 0 && !replace {
             let message = format!(
@@ -261,11 +263,11 @@ impl Import<'_> {
             );
             return Err(CopyError::Fatal(CommandError::new(Exit::NotDone, message)));
         }
-        self.users.refresh(&mut self.source)?;
+        self.users.refresh(&mut self.etcd)?;
         if self.users.access.is_enabled && !users::is_auth_enabled(self.store)? {
-            notice("warning: unlike etcd, Ios is open to all until the switch, which copies the users");
+            print_notice("warning: unlike etcd, Ios is open to all until the switch, which copies the users");
         }
-        let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
+        let revision = Revision((self.etcd.revision()? + REVISION_OFFSET) as u64);
         let Executed { revision, .. } = self.store.execute(Operation::RaiseRevision { revision })?;
         // A rejection is ignored, because this revision might be compacted already.
         ignore_rejection(self.store.compact(revision))
@@ -284,7 +286,7 @@ impl Import<'_> {
 
     /// Makes Ios equal to etcd as it is now.
     fn copy(&mut self) -> Result<CopySummary, CopyError> {
-        let revision = self.source.revision()?;
+        let revision = self.etcd.revision()?;
         let mut summary = CopySummary { revision, keys: 0, changed_keys: 0 };
         let mut in_etcd: VecDeque<KeyValue> = VecDeque::new();
         let mut from = FIRST_KEY;
@@ -292,18 +294,18 @@ impl Import<'_> {
         loop {
             self.sync_leases()?;
             if in_etcd.is_empty() && more {
-                let (page, is_truncated) = self.source.page(&from, revision)?;
+                let (page, is_truncated) = self.etcd.read_page(&from, revision)?;
                 in_etcd = page.into();
                 more = is_truncated;
             }
             // The pages fetched from etcd so far cover all keys before `fetched_end`.
             let fetched_end = in_etcd.back().filter(|_| more).map(|last| key_after(&last.key));
-            let (mut in_ios, next_in_ios) = self.ios_page(&from, fetched_end.as_ref())?;
+            let (mut in_ios, next_in_ios) = self.read_ios_page(&from, fetched_end.as_ref())?;
             let end = next_in_ios.or(fetched_end);
             let mut changes = Changes::new();
             while let Some(entry) = in_etcd.pop_front_if(|entry| end.as_ref().is_none_or(|end| entry.key < *end)) {
                 summary.keys += 1;
-                let state = state_of(&entry);
+                let state = key_state(&entry);
                 if in_ios.remove(&entry.key) != Some(state.clone()) {
                     changes.insert(entry.key, state);
                 }
@@ -319,7 +321,7 @@ impl Import<'_> {
     }
 
     /// One page of keys in Ios, from `from` up to but excluding `end`. Also returns the start of the next page, if any.
-    fn ios_page(&mut self, from: &[u8], end: Option<&Bytes>) -> Result<(Changes, Option<Bytes>), CopyError> {
+    fn read_ios_page(&mut self, from: &[u8], end: Option<&Bytes>) -> Result<(Changes, Option<Bytes>), CopyError> {
         let keys = end.map_or(Keys::From(from), |end| Keys::Between(from, end));
         let page = self.store.select(keys).pages(Part::Entries).next().expect("a range has at least one page")?;
         self.revision = page.revision;
@@ -329,23 +331,23 @@ impl Import<'_> {
 
     /// Watches etcd after `copied_revision`, and writes each change to Ios as it arrives.
     fn follow(&mut self, copied_revision: i64, is_interrupted: &AtomicBool) -> Result<(), CopyError> {
-        self.source.watch(copied_revision + 1)?;
+        self.etcd.watch(copied_revision + 1)?;
         let mut events = Vec::new();
         while !is_interrupted.load(Ordering::Relaxed) {
             self.sync_leases()?;
-            let Some(response) = self.source.next_watch_response(self.refresh_at)? else { continue };
+            let Some(response) = self.etcd.next_watch_response(self.refresh_at)? else { continue };
             events.extend(response.events);
             // If the response is a fragment, more events of its last revision may follow. So the events of that
             // revision are held back.
             let held_revision = events.last().filter(|_| response.fragment).map(revision_of);
             let complete_count = events.iter().take_while(|event| Some(revision_of(event)) != held_revision).count();
-            self.apply(events.drain(..complete_count).collect())?;
+            self.apply_events(events.drain(..complete_count).collect())?;
         }
         Ok(())
     }
 
     /// Writes watch events to Ios. Each revision of etcd is applied atomically, unless it is too large for one request.
-    fn apply(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
+    fn apply_events(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
         let mut changes = Changes::new();
         let mut bytes = 0;
         let request_bytes = Limits::default().request_bytes_max;
@@ -359,7 +361,7 @@ impl Import<'_> {
             }
             bytes += revision_bytes;
             changes.extend(entries().map(|(kind, entry)| {
-                let state = if kind == EventType::Put { state_of(&entry) } else { None };
+                let state = if kind == EventType::Put { key_state(&entry) } else { None };
                 (entry.key, state)
             }));
         }
@@ -370,11 +372,11 @@ impl Import<'_> {
     /// gets a request of its own.
     fn write(&mut self, changes: &Changes, request_bytes: usize) -> Result<(), CopyError> {
         let referenced: BTreeSet<LeaseId> = changes.values().flatten().map(|(_, lease)| *lease).collect();
-        self.grant(referenced.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
+        self.grant_missing_leases(referenced.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
         let mut batch = Vec::new();
         let mut operations = 0;
         for (key, state) in changes {
-            let length = check_length(key, state).map_err(CopyError::Fatal)?;
+            let length = checked_write_size(key, state).map_err(CopyError::Fatal)?;
             let is_full = operations == OPERATIONS_MAX || batch.len() + length > request_bytes;
             if is_full && operations > 0 {
                 self.send(std::mem::take(&mut batch))?;
@@ -398,7 +400,7 @@ impl Import<'_> {
         loop {
             return match self.store.send(batch.clone()).and_then(|response| response.outcomes().map(drop)) {
                 Err(error @ StoreError::NotDone(WhyNotDone::Refused(Rejection::TooLarge { .. }))) => {
-                    Err(too_large(&batch, &error))
+                    Err(too_large_error(&batch, &error))
                 }
                 Err(StoreError::Refused(ExecutionError::LeaseNotFound(lease))) => {
                     self.leases.remove(&lease);
@@ -419,12 +421,12 @@ impl Import<'_> {
     /// Keeps every lease of etcd alive in Ios, by granting or refreshing it. A lease that has expired or was revoked in
     /// etcd no longer has keys, so the import just lets it expire in Ios.
     fn sync_leases(&mut self) -> Result<(), CopyError> {
-        if self.source.now() < self.refresh_at {
+        if self.etcd.now() < self.refresh_at {
             return Ok(());
         }
-        let in_etcd = self.source.leases()?;
+        let in_etcd = self.etcd.leases()?;
         self.leases.retain(|lease, _| in_etcd.contains(lease));
-        self.grant(in_etcd.into_iter().collect())?;
+        self.grant_missing_leases(in_etcd.into_iter().collect())?;
         let lease_ids: Vec<LeaseId> = self.leases.keys().copied().collect();
         for chunk in lease_ids.chunks(REFRESH_BATCH_LEASES) {
             let ttls = self.store.refresh_all(chunk)?;
@@ -435,7 +437,7 @@ impl Import<'_> {
                 return Err(CopyError::Stale);
             }
         }
-        self.refresh_at = self.source.now() + LEASE_SYNC_INTERVAL;
+        self.refresh_at = self.etcd.now() + LEASE_SYNC_INTERVAL;
         self.schedule_refresh();
         Ok(())
     }
@@ -443,17 +445,17 @@ impl Import<'_> {
     /// Brings the next refresh forward if a lease could otherwise expire first.
     fn schedule_refresh(&mut self) {
         if let Some(shortest) = self.leases.values().min() {
-            self.refresh_at = self.refresh_at.min(self.source.now() + Nanos(shortest.0 / 3));
+            self.refresh_at = self.refresh_at.min(self.etcd.now() + Nanos(shortest.0 / 3));
         }
     }
 
     /// Grants the leases that are missing in Ios, with their etcd ids and TTLs.
-    fn grant(&mut self, mut leases: Vec<LeaseId>) -> Result<(), CopyError> {
+    fn grant_missing_leases(&mut self, mut leases: Vec<LeaseId>) -> Result<(), CopyError> {
         leases.retain(|lease| !self.leases.contains_key(lease));
         if leases.is_empty() {
             return Ok(());
         }
-        let ttls = self.source.ttls(&leases)?;
+        let ttls = self.etcd.granted_ttls(&leases)?;
         let grants = ttls.iter().map(|(lease, ttl)| Operation::Grant { lease: *lease, ttl: *ttl }.into());
         // Rejections are ignored: they mean that an interrupted import has already created the lease.
         self.store.execute_all(grants.collect()).into_iter().try_for_each(ignore_rejection)?;
@@ -470,7 +472,7 @@ impl Import<'_> {
         for _ in 0..COMPARISONS_MAX {
             match self.compare() {
                 Ok(Some(summary)) => {
-                    for request in self.users.requests(self.store, login)? {
+                    for request in self.users.import_requests(self.store, login)? {
                         self.sync_leases()?;
                         users::send_request(self.store, &request)?;
                     }
@@ -487,19 +489,19 @@ impl Import<'_> {
     /// Compares both stores and repairs any differences. Returns `None` if there were differences, or if etcd received
     /// a write during the comparison or the [`QUIET_PERIOD`] after it.
     fn compare(&mut self) -> Result<Option<CopySummary>, CopyError> {
-        self.users.refresh(&mut self.source)?;
+        self.users.refresh(&mut self.etcd)?;
         let summary = self.copy()?;
         if summary.changed_keys > 0 {
             return Ok(None);
         }
-        let end = self.source.now() + QUIET_PERIOD;
-        while self.source.now() < end {
+        let end = self.etcd.now() + QUIET_PERIOD;
+        while self.etcd.now() < end {
             self.sync_leases()?;
-            self.source.wait(end.min(self.refresh_at))?;
+            self.etcd.wait(end.min(self.refresh_at))?;
         }
         self.refresh_at = Time::ZERO;
         self.sync_leases()?;
-        let is_same = self.source.revision()? == summary.revision && !self.users.have_changed(&mut self.source)?;
+        let is_same = self.etcd.revision()? == summary.revision && !self.users.have_changed(&mut self.etcd)?;
         Ok(is_same.then_some(summary))
     }
 }
@@ -516,7 +518,7 @@ fn key_after(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
-fn state_of(entry: &KeyValue) -> KeyState {
+fn key_state(entry: &KeyValue) -> KeyState {
     Some((entry.value.clone(), LeaseId(entry.lease as u64)))
 }
 
@@ -525,29 +527,29 @@ fn revision_of(event: &Event) -> i64 {
 }
 
 /// The error for a batch that the member rejects as too large. The message names the key of the largest key-value pair.
-fn too_large(batch: &[u8], rejection: &StoreError) -> CopyError {
+fn too_large_error(batch: &[u8], rejection: &StoreError) -> CopyError {
     let pairs = List::<Operation<'_>>::new(batch).items().map(|operation| match operation {
         Operation::Put(put) => (put.key, put.value.map_or(0, <[u8]>::len)),
         Operation::Delete { keys, .. } => (keys.first(), 0),
         _ => (&[][..], 0),
     });
     let (key, _) = pairs.max_by_key(|(key, value_bytes)| key.len() + value_bytes).unwrap_or_default();
-    let message = format!("{:?} cannot be copied: {rejection}; raise `max_request_bytes`", short_name(key));
+    let message = format!("{:?} cannot be copied: {rejection}; raise `max_request_bytes`", abbreviated_key(key));
     CopyError::Fatal(CommandError::new(Exit::NotDone, message))
 }
 
-fn short_name(key: &[u8]) -> String {
+fn abbreviated_key(key: &[u8]) -> String {
     String::from_utf8_lossy(key).chars().take(200).collect()
 }
 
 /// The size in bytes of the operation that writes a key. Fails if the key or the value exceeds the limits of Ios.
-fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
+fn checked_write_size(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
     let limits = Limits::highest();
     let value_bytes = state.as_ref().map_or(0, |(value, _)| value.len());
     if key.len() <= limits.key_bytes_max && value_bytes <= limits.value_bytes_max {
         return Ok(key.len() + value_bytes + OPERATION_OVERHEAD_BYTES);
     }
-    let text = short_name(key);
+    let text = abbreviated_key(key);
     let message = format!(
         "{text:?} cannot be copied: the key has {} bytes and its value has {value_bytes} bytes, but the limits are \
          {} bytes for a key and {} bytes for a value",

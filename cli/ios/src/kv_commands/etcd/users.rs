@@ -4,12 +4,12 @@
 use super::{CopyError, EtcdClient};
 use crate::{
     exit::{CommandError, Exit},
-    process::output::notice,
+    process::output::print_notice,
 };
 use iosdb_client::{Store, StoreError};
 use iosdb_gateway::{
     Code,
-    database::{Access, Database, DatabaseError},
+    database::{AuthState, Database, DatabaseError},
     messages::etcdserverpb::{AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse},
 };
 use iosdb_store::auth::{AuthReply, AuthRequest, Permission, ROOT};
@@ -17,14 +17,14 @@ use std::io::Write;
 
 #[derive(Default)]
 pub struct Users {
-    pub access: Access,
+    pub access: AuthState,
     /// The result of [`version`] before `access` was read.
-    version: Option<(bool, u64)>,
+    auth_version: Option<(bool, u64)>,
 }
 
 /// Whether authentication is enabled, and etcd's auth revision, which changes whenever a user or a role does. Returns
 /// `None` for etcd 3.4, which does not report it.
-fn version(etcd: &mut EtcdClient) -> Result<Option<(bool, u64)>, CopyError> {
+fn query_auth_version(etcd: &mut EtcdClient) -> Result<Option<(bool, u64)>, CopyError> {
     match etcd.call::<AuthStatusResponse>("/etcdserverpb.Auth/AuthStatus", &()) {
         Ok(status) => Ok(Some((status.enabled, status.auth_revision))),
         Err(error) if error.code == Code::Unimplemented => Ok(None),
@@ -34,26 +34,29 @@ fn version(etcd: &mut EtcdClient) -> Result<Option<(bool, u64)>, CopyError> {
 
 impl Users {
     pub fn have_changed(&self, etcd: &mut EtcdClient) -> Result<bool, CopyError> {
-        Ok(version(etcd)? != self.version)
+        Ok(query_auth_version(etcd)? != self.auth_version)
     }
 
     /// Reads the users and roles, unless they are known to be the same. Fails if Ios cannot hold them.
     pub fn refresh(&mut self, etcd: &mut EtcdClient) -> Result<(), CopyError> {
-        let version = version(etcd)?;
-        if version.is_none() || version != self.version {
+        let version = query_auth_version(etcd)?;
+        if version.is_none() || version != self.auth_version {
             let is_empty = etcd.call::<AuthUserListResponse>("/etcdserverpb.Auth/UserList", &())?.users.is_empty()
                 && etcd.call::<AuthRoleListResponse>("/etcdserverpb.Auth/RoleList", &())?.roles.is_empty();
-            *self = Self { access: if is_empty { Access::default() } else { download(etcd)? }, version };
+            *self = Self {
+                access: if is_empty { AuthState::default() } else { download_access(etcd)? },
+                auth_version: version,
+            };
         }
         Ok(())
     }
 
     /// The requests that give Ios these users and roles. The import is logged in to Ios as `login`. That user comes
     /// last, because the final requests may take away the import's own permissions.
-    pub fn requests(&self, store: &Store, login: Option<&str>) -> Result<Vec<Vec<u8>>, CopyError> {
-        let Access { is_enabled, users, roles } = &self.access;
-        let old_users = names(store, AuthRequest::Users)?;
-        let old_roles = names(store, AuthRequest::Roles)?;
+    pub fn import_requests(&self, store: &Store, login: Option<&str>) -> Result<Vec<Vec<u8>>, CopyError> {
+        let AuthState { is_enabled, users, roles } = &self.access;
+        let old_users = query_names(store, AuthRequest::Users)?;
+        let old_roles = query_names(store, AuthRequest::Roles)?;
         let mut requests = Vec::new();
         let mut push = |request: AuthRequest<'_>| requests.push(request.to_bytes().to_vec());
         for (role, permissions) in roles {
@@ -76,7 +79,7 @@ impl Users {
             let exists = old_users.contains(user);
             let password = account.password_hash.as_deref();
             if exists {
-                let old = names(store, AuthRequest::ShowUser { name: user })?;
+                let old = query_names(store, AuthRequest::ShowUser { name: user })?;
                 let revoked_roles = old.iter().filter(|role| !account.roles.contains(role));
                 revoked_roles.for_each(|role| push(AuthRequest::RevokeRole { user, role }));
             } else {
@@ -89,18 +92,20 @@ impl Users {
         }
         match (is_enabled, is_auth_enabled(store)?) {
             (true, false) => push(AuthRequest::Enable),
-            (false, true) => notice("warning: unlike etcd, Ios has authentication on, so programs have to log in"),
+            (false, true) => {
+                print_notice("warning: unlike etcd, Ios has authentication on, so programs have to log in")
+            }
             _ => {}
         }
         let others: Vec<String> = old_users.into_iter().filter(|user| !users.contains_key(user)).collect();
         if !others.is_empty() {
-            notice(format_args!("warning: Ios keeps its users that etcd does not have: {}", others.join(", ")));
+            print_notice(format_args!("warning: Ios keeps its users that etcd does not have: {}", others.join(", ")));
         }
         Ok(requests)
     }
 }
 
-fn download(etcd: &mut EtcdClient) -> Result<Access, CopyError> {
+fn download_access(etcd: &mut EtcdClient) -> Result<AuthState, CopyError> {
     let unwritable = |error| CopyError::Fatal(CommandError::system("keep a snapshot of etcd in TMPDIR", error));
     let mut file = tempfile::tempfile().map_err(unwritable)?;
     etcd.snapshot(|bytes| file.write_all(bytes).map_err(unwritable))?;
@@ -115,7 +120,7 @@ pub fn is_auth_enabled(store: &Store) -> Result<bool, CopyError> {
     Ok(matches!(send_request(store, &AuthRequest::Status.to_bytes())?, AuthReply::Status(status) if status.is_enabled))
 }
 
-fn names(store: &Store, request: AuthRequest<'_>) -> Result<Vec<String>, CopyError> {
+fn query_names(store: &Store, request: AuthRequest<'_>) -> Result<Vec<String>, CopyError> {
     match send_request(store, &request.to_bytes())? {
         AuthReply::Names(names) => Ok(names),
         _ => Err(StoreError::UnexpectedReply.into()),

@@ -9,13 +9,13 @@ mod spool;
 use super::{
     arguments::{Revert, Revisions, Undo, UndoOptions},
     history::time_text,
-    operations::{self, OperationId, Stretch, Writer},
+    operations::{self, OperationId, RevisionRun, Writer},
 };
 use crate::{
     connection::point_in_time::PointInTime,
     exit::{CommandError, Exit},
     options::Global,
-    process::output::notice,
+    process::output::print_notice,
 };
 use bytes::Bytes;
 use iosdb_client::{EncodedReply, Store, StoreError};
@@ -33,7 +33,7 @@ use std::{
 
 /// The command gives up on a request after this many timeouts in a row.
 const ATTEMPTS_MAX: u32 = 6;
-const USE_BACKUP: &str = "To use a backup: ios revert PREFIX --to TIME --archive TARGET";
+const USE_BACKUP_HINT: &str = "To use a backup: ios revert PREFIX --to TIME --archive TARGET";
 
 pub fn undo(store: &Store, global: &Global, arguments: &Undo) -> Result<Exit, CommandError> {
     let Undo { prefix, key, options, .. } = arguments;
@@ -47,8 +47,8 @@ pub fn undo(store: &Store, global: &Global, arguments: &Undo) -> Result<Exit, Co
         error
     })?;
     if is_partial {
-        notice(format_args!(
-            "warning: this is only a part of the operation, whose beginning is compacted. {USE_BACKUP}"
+        print_notice(format_args!(
+            "warning: this is only a part of the operation, whose beginning is compacted. {USE_BACKUP_HINT}"
         ));
     }
     confirm_and_apply(store, global, options, plan).map(|exit| if is_partial { Exit::False } else { exit })
@@ -71,28 +71,30 @@ fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Res
             let revision = past.change.revision;
             let author = OperationId::of(&past).author;
             let time = time_text(&past);
-            notice(format_args!("your last change is revision {revision}, at {time}, as {author}"));
+            print_notice(format_args!("your last change is revision {revision}, at {time}, as {author}"));
             revision
         }
     };
-    let (stretches, is_partial) = operations::stretches(store, keys, revision).map_err(not_done)?;
-    let plan = match stretches[..] {
+    let (runs, is_partial) = operations::revision_runs(store, keys, revision).map_err(not_done)?;
+    let plan = match runs[..] {
         [] => plan_range(revision, revision)?,
-        [Stretch { first, last, .. }] => plan_range(first, last)?,
-        // A key was changed in two stretches. With a separate plan for each stretch, it would be restored to a value
+        [RevisionRun { first, last, .. }] => plan_range(first, last)?,
+        // A key was changed in two revision runs. With a separate plan for each run, it would be restored to a value
         // from the middle of the operation.
-        [Stretch { first, .. }, .., Stretch { last, .. }] if stretches.iter().any(|stretch| stretch.is_overwritten) => {
+        [RevisionRun { first, .. }, .., RevisionRun { last, .. }]
+            if runs.iter().any(|revision_run| revision_run.is_overwritten) =>
+        {
             let message = format!(
                 "not done: this operation changed a key twice, and others wrote in between. To take back their \
                  changes too, give the revisions {first}..{last}; --prefix or --key narrows that"
             );
             return Err(CommandError::new(Exit::NotDone, message));
         }
-        // Planning visits all keys in the given range, so each stretch is planned only for the range of keys that it
+        // Planning visits all keys in the given range, so each run is planned only for the range of keys that it
         // changed.
-        _ => stretches.iter().try_fold(
+        _ => runs.iter().try_fold(
             Spool::default(),
-            |plan, Stretch { first, last, keys: [lowest, highest], .. }| {
+            |plan, RevisionRun { first, last, keys: [lowest, highest], .. }| {
                 let end = [highest, &b"\0"[..]].concat();
                 plan_from_history(store, Planner::new(Keys::Between(lowest, &end), scope(*first, *last)), plan)
             },
@@ -103,7 +105,7 @@ fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Res
 
 pub fn revert(store: &Store, global: &Global, arguments: &Revert) -> Result<Exit, CommandError> {
     if let Some(archive) = arguments.source.open()? {
-        let source = super::archived::client_of(archive.state_at(Some(arguments.to.into()))?);
+        let source = super::archived::in_memory_client(archive.state_at(Some(arguments.to.into()))?);
         return revert_from(store, global, arguments, Some(&source), Revision(0));
     }
     let at = arguments.to.revision(store)?;
@@ -135,7 +137,7 @@ fn revert_from(
     if let PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) = to {
         // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later time, perhaps one
         // after the mistake that is being reverted.
-        notice(format_args!("to repeat or continue this revert, use --to {time}"));
+        print_notice(format_args!("to repeat or continue this revert, use --to {time}"));
     }
     confirm_and_apply(store, global, options, plan)
 }
@@ -143,11 +145,11 @@ fn revert_from(
 /// Extends `plan` from the cluster's own history.
 fn plan_from_history(store: &Store, mut planner: Planner, mut plan: Spool) -> Result<Spool, CommandError> {
     while let Some(request) = planner.request() {
-        let response = read(store, &request, &plan)?;
+        let response = read_with_retries(store, &request, &plan)?;
         plan.push(planner.on_reply(response.revision, &response.reply).map_err(|error| match error {
             ReplyError::Rejected(ExecutionError::Compacted(oldest)) => CommandError::new(
                 Exit::NotDone,
-                format!("not done: the changes before revision {oldest} are compacted. {USE_BACKUP}"),
+                format!("not done: the changes before revision {oldest} are compacted. {USE_BACKUP_HINT}"),
             ),
             error => error.into(),
         })?)?;
@@ -159,7 +161,7 @@ fn plan_from_history(store: &Store, mut planner: Planner, mut plan: Spool) -> Re
 fn plan_from_source(cluster: &Store, source: &Store, mut merge: Merge) -> Result<Spool, CommandError> {
     let mut plan = Spool::default();
     while let Some((side, request)) = merge.request() {
-        let response = read(if side == Side::Source { source } else { cluster }, &request, &plan)?;
+        let response = read_with_retries(if side == Side::Source { source } else { cluster }, &request, &plan)?;
         plan.push(merge.on_reply(response.revision, &response.reply)?)?;
     }
     Ok(plan)
@@ -167,7 +169,7 @@ fn plan_from_source(cluster: &Store, source: &Store, mut merge: Merge) -> Result
 
 /// Sends a read, and retries it after a timeout, so that the pages already in `plan` are not lost. While `plan` is
 /// still empty, a timeout fails at once.
-fn read(store: &Store, request: &Bytes, plan: &Spool) -> Result<EncodedReply, CommandError> {
+fn read_with_retries(store: &Store, request: &Bytes, plan: &Spool) -> Result<EncodedReply, CommandError> {
     let mut failures = 0;
     loop {
         match store.send(request.clone()).map_err(|error| CommandError::from(error).into_preparation_error()) {
@@ -183,7 +185,7 @@ fn count_failure(failures: &mut u32, error: CommandError) -> Result<(), CommandE
     if *failures == ATTEMPTS_MAX {
         return Err(error);
     }
-    notice(format_args!("ios: {error}; trying again"));
+    print_notice(format_args!("ios: {error}; trying again"));
     Ok(())
 }
 
@@ -195,24 +197,24 @@ fn confirm_and_apply(store: &Store, global: &Global, options: &UndoOptions, plan
     let has_writes = report.end_plan()?;
     if has_writes && !options.dry_run {
         if !options.yes {
-            confirm()?;
+            prompt_for_confirmation()?;
         }
         report.begin_writing();
         let mut writer = Writer::new(global, store);
         for page in plan.pages() {
-            let page = page.map_err(|error| report.interrupted(error))?;
-            let applier = apply(&mut writer, &page).map_err(|error| report.interrupted(error))?;
+            let page = page.map_err(|error| report.interruption_error(error))?;
+            let applier = apply_page(&mut writer, &page).map_err(|error| report.interruption_error(error))?;
             report.add_applied(List::new(&page).items(), &applier)?;
         }
     }
-    report.end()
+    report.finish()
 }
 
-fn confirm() -> Result<(), CommandError> {
+fn prompt_for_confirmation() -> Result<(), CommandError> {
     if !io::stdin().is_terminal() {
         return Err(CommandError::new(Exit::NotDone, "not done: add --yes to write this without being asked"));
     }
-    notice("Write this? [y/N]");
+    print_notice("Write this? [y/N]");
     let mut input = String::new();
     io::stdin().read_line(&mut input).map_err(|error| CommandError::system("read the answer", error))?;
     match &*input.trim().to_lowercase() {
@@ -221,7 +223,7 @@ fn confirm() -> Result<(), CommandError> {
     }
 }
 
-fn apply(writer: &mut Writer<'_>, page: &Bytes) -> Result<Applier, CommandError> {
+fn apply_page(writer: &mut Writer<'_>, page: &Bytes) -> Result<Applier, CommandError> {
     let mut applier = Applier::new(page);
     let mut failures = 0;
     while let Some((_, request)) = applier.request() {
@@ -229,7 +231,7 @@ fn apply(writer: &mut Writer<'_>, page: &Bytes) -> Result<Applier, CommandError>
             Ok(EncodedReply { revision, reply }) => {
                 failures = 0;
                 applier.on_reply(revision, &reply)?;
-                applier.revision().into_iter().try_for_each(|revision| writer.on_written(revision))?;
+                applier.revision().into_iter().try_for_each(|revision| writer.record_write(revision))?;
             }
             Err(StoreError::NotDone(WhyNotDone::Refused(Rejection::TooLarge { .. }))) => applier.on_too_large(),
             Err(

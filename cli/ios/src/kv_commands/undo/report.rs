@@ -5,7 +5,7 @@ use crate::{
     exit::{CommandError, Exit},
     kv_commands::{arguments::UndoOptions, insert_bytes},
     options::{Format, Global},
-    process::output::{cell, data, line, notice},
+    process::output::{format_cell, print_bytes, print_line, print_notice},
 };
 use indicatif::ProgressBar;
 use iosdb_core::Revision;
@@ -46,23 +46,26 @@ impl Report {
             self.counts.add(step.action);
             self.has_leased_keys |= step.action == Action::Leased;
             if !step.action.writes() || self.shows_all_writes() {
-                lines += &self.format(step);
+                lines += &self.format_step(step);
             }
         }
-        data(lines.as_bytes())
+        print_bytes(lines.as_bytes())
     }
 
     /// Prints the totals of the plan, unless the output is JSON. Returns whether the plan writes anything.
     pub fn end_plan(&self) -> Result<bool, CommandError> {
         let counts @ Counts { restored, deleted, .. } = self.counts;
         if !self.shows_all_writes() {
-            line(format_args!("and {} more; --dry-run lists all", counts.written() - SHOWN_WRITES_MAX))?;
+            print_line(format_args!("and {} more; --dry-run lists all", counts.written() - SHOWN_WRITES_MAX))?;
         }
         if !self.is_json {
-            line(format_args!("{restored} to restore, {deleted} to delete, {} to leave alone", counts.left_alone()))?;
+            print_line(format_args!(
+                "{restored} to restore, {deleted} to delete, {} to leave alone",
+                counts.skipped_count()
+            ))?;
         }
         if self.has_leased_keys {
-            notice("--with-leases includes the keys whose lease still exists");
+            print_notice("--with-leases includes the keys whose lease still exists");
         }
         Ok(counts.written() > 0)
     }
@@ -81,17 +84,17 @@ impl Report {
         for (planned, step) in planned.zip(applier.steps()) {
             self.counts.add(step.action);
             if step.action != planned.action {
-                lines += &self.format(step);
+                lines += &self.format_step(step);
             }
         }
         self.revision = applier.revision().or(self.revision);
         let progress = self.progress.as_ref().expect("writing has begun");
         progress.set_position(self.counts.written());
-        progress.suspend(|| data(lines.as_bytes()))
+        progress.suspend(|| print_bytes(lines.as_bytes()))
     }
 
     /// Converts an error that has interrupted the writing into one that tells the user how to continue.
-    pub fn interrupted(&self, error: CommandError) -> CommandError {
+    pub fn interruption_error(&self, error: CommandError) -> CommandError {
         // `Exit::NotDone` would be wrong, because an earlier request of this undo may have written keys.
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         let message = format!(
@@ -100,23 +103,23 @@ impl Report {
         CommandError::new(exit, message)
     }
 
-    pub fn end(self) -> Result<Exit, CommandError> {
+    pub fn finish(self) -> Result<Exit, CommandError> {
         let Counts { restored, deleted, conflicts, leased, too_large } = self.counts;
-        let left_alone = self.counts.left_alone();
+        let left_alone = self.counts.skipped_count();
         self.progress.iter().for_each(ProgressBar::finish_and_clear);
         if self.is_json {
-            line(json!({
+            print_line(json!({
                 "dry_run": self.is_dry_run, "restored": restored, "deleted": deleted, "conflicts": conflicts,
                 "leased": leased, "too_large": too_large, "revision": self.revision.map(|revision| revision.0),
             }))?;
         } else if self.progress.is_some() {
             let revision_text = self.revision.map_or(String::new(), |revision| format!("; now at revision {revision}"));
-            line(format_args!("{restored} restored, {deleted} deleted, {left_alone} left alone{revision_text}"))?;
+            print_line(format_args!("{restored} restored, {deleted} deleted, {left_alone} left alone{revision_text}"))?;
         }
         Ok(if left_alone > 0 { Exit::False } else { Exit::Ok })
     }
 
-    fn format(&self, Step { key, action, wanted, replaced, .. }: Step<'_>) -> String {
+    fn format_step(&self, Step { key, action, wanted, replaced, .. }: Step<'_>) -> String {
         let wanted = wanted.map(|content| content.value);
         if self.is_json {
             let mut object = Map::from_iter([("action".to_owned(), action.name().into())]);
@@ -124,9 +127,11 @@ impl Report {
             wanted.into_iter().for_each(|value| insert_bytes(&mut object, "value", value));
             return format!("{}\n", Value::Object(object));
         }
-        match action.obstacle() {
-            Some(obstacle) => format!("leave    {}: {obstacle}\n", cell(key)),
-            None => format!("{:<8} {}: {} -> {}\n", action.name(), cell(key), excerpt(replaced), excerpt(wanted)),
+        match action.skip_reason() {
+            Some(obstacle) => format!("leave    {}: {obstacle}\n", format_cell(key)),
+            None => {
+                format!("{:<8} {}: {} -> {}\n", action.name(), format_cell(key), excerpt(replaced), excerpt(wanted))
+            }
         }
     }
 }

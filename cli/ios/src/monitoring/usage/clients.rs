@@ -3,12 +3,12 @@
 use super::{
     cell,
     cluster_query::{ClusterQueryClient, missing_to_json, report_missing},
-    format_size, is_json, table, with_bytes,
+    format_size, is_json, table, with_bytes_field,
 };
 use crate::{
     exit::{CommandError, Exit},
     options::Global,
-    process::output::{data, line},
+    process::output::{print_bytes, print_line},
 };
 use iosdb_core::message::Topic;
 use iosdb_gateway::messages::iospb::{ClientConnection, ClientWatch, ClientsResponse};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let response: ClientsResponse = ClusterQueryClient::new(global)?.send_request(Topic::Clients)?;
     if is_json(global) {
-        line(json!({
+        print_line(json!({
             "connections": Value::from_iter(response.connections.iter().map(connection_to_json)),
             "watches": Value::from_iter(response.watches.iter().map(watch_to_json)),
             "connection_count": response.connection_count,
@@ -30,7 +30,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
             table(&heading, response.connections.iter().map(connection_row), response.connection_count as usize);
         let heading = ["AT", "USER", "ADDRESS", "PROGRAM", "BEHIND", "WATCH"];
         let watches = table(&heading, response.watches.iter().map(watch_row), response.watch_count as usize);
-        data(format!("{connections}\n{watches}").as_bytes())?;
+        print_bytes(format!("{connections}\n{watches}").as_bytes())?;
     }
     Ok(report_missing(&response.missing))
 }
@@ -90,5 +90,5 @@ fn watch_to_json(watch: &ClientWatch) -> Value {
         "behind": watch.behind,
         "is_range": watch.is_range,
     });
-    if watch.is_hidden { object } else { with_bytes(object, "key", &watch.key) }
+    if watch.is_hidden { object } else { with_bytes_field(object, "key", &watch.key) }
 }

@@ -6,9 +6,9 @@ use crate::{
     exit::{CommandError, Exit},
     options::{
         Global,
-        client_tls::{at, tls},
+        client_tls::{target_at, tls},
     },
-    process::output::notice,
+    process::output::print_notice,
 };
 use iosdb_client::{
     MemberError, MemberErrors, Unreachable,
@@ -34,7 +34,7 @@ pub struct ClusterQueryClient {
 impl ClusterQueryClient {
     pub fn new(global: &Global) -> Result<Self, CommandError> {
         let endpoints = endpoints(global)?;
-        let cluster = find_cluster(&endpoints, tls().as_ref(), global.timeout).map_err(no_member)?;
+        let cluster = find_cluster(&endpoints, tls().as_ref(), global.timeout).map_err(no_member_error)?;
         Ok(Self { cluster, endpoints, connection: None, timeout: global.timeout })
     }
 
@@ -42,7 +42,7 @@ impl ClusterQueryClient {
         let cluster = self.cluster;
         let timeout = self.timeout;
         let mut errors = MemberErrors::default();
-        let connect = move |endpoint: &str| DirectConnection::to_member(cluster, &at(endpoint), timeout);
+        let connect = move |endpoint: &str| DirectConnection::to_member(cluster, &target_at(endpoint), timeout);
         let open = self.connection.take().map(|(endpoint, connection)| (endpoint, Ok(connection)));
         for (endpoint, connection) in open.into_iter().chain(Race::new(self.endpoints.clone(), connect)) {
             match connection.and_then(|mut connection| Ok((self.query_over(&mut connection, topic)?, connection))) {
@@ -57,7 +57,7 @@ impl ClusterQueryClient {
                 Err(error) => errors.push(&endpoint, error),
             }
         }
-        Err(no_member(errors))
+        Err(no_member_error(errors))
     }
 
     /// Sends the query over `connection`. First learns the addresses of all members, so that a later query can use
@@ -74,7 +74,7 @@ impl ClusterQueryClient {
     }
 }
 
-fn no_member(errors: impl Into<Unreachable>) -> CommandError {
+fn no_member_error(errors: impl Into<Unreachable>) -> CommandError {
     CommandError::unreachable("no member answers; ", errors)
 }
 
@@ -89,6 +89,6 @@ pub fn missing_to_json(missing: &[MissingMember]) -> Value {
 
 /// Prints a notice for each missing member, and returns the exit code.
 pub fn report_missing(missing: &[MissingMember]) -> Exit {
-    missing.iter().map(describe_missing).for_each(notice);
+    missing.iter().map(describe_missing).for_each(print_notice);
     if missing.is_empty() { Exit::Ok } else { Exit::Unhealthy }
 }

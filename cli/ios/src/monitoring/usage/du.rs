@@ -1,15 +1,17 @@
 //! `ios du`: shows how much space each key prefix uses. It sends two paginated size queries, one for the keys and one
 //! for their history, and adds up the results.
 
-use super::{cell, format_size, is_json, table, with_bytes};
+use super::{cell, format_size, is_json, table, with_bytes_field};
 use crate::{
     connection::with_store,
     exit::{CommandError, Exit},
     options::Global,
-    process::output::{data, line},
+    process::output::{print_bytes, print_line},
 };
 use iosdb_client::Store;
-use iosdb_store::{LARGEST_KEYS_MAX, Measure, Operation, OperationReply, SizeQuery, SizeRow, encode_list, levels};
+use iosdb_store::{
+    LARGEST_KEYS_MAX, Measure, Operation, OperationReply, SizeQuery, SizeRow, encode_list, level_prefixes,
+};
 use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -22,14 +24,14 @@ struct Size {
 }
 
 #[derive(Default)]
-struct Sums {
+struct SizeTotals {
     total: Size,
     prefixes: BTreeMap<Vec<u8>, Size>,
     largest: Vec<(Vec<u8>, u64)>,
 }
 
 pub fn run(global: &Global, prefix: &[u8], depth: u8, rows_max: usize) -> Result<Exit, CommandError> {
-    let mut sums = Sums::default();
+    let mut sums = SizeTotals::default();
     let measures = [Measure::Keys { depth }, Measure::History { depth }];
     with_store(global, |store| measures.into_iter().try_for_each(|measure| sums.scan(store, prefix, measure)))?;
     let mut prefixes = Vec::from_iter(sums.prefixes);
@@ -37,19 +39,20 @@ pub fn run(global: &Global, prefix: &[u8], depth: u8, rows_max: usize) -> Result
     let shown = prefixes.iter().take(rows_max);
     let largest = sums.largest.iter();
     if is_json(global) {
-        let prefixes: Value = shown.map(|(prefix, size)| with_bytes(size.to_json(), "prefix", prefix)).collect();
-        let largest: Value = largest.map(|(key, bytes)| with_bytes(json!({"bytes": bytes}), "key", key)).collect();
-        line(json!({"total": sums.total.to_json(), "prefixes": prefixes, "largest": largest}))?;
+        let prefixes: Value = shown.map(|(prefix, size)| with_bytes_field(size.to_json(), "prefix", prefix)).collect();
+        let largest: Value =
+            largest.map(|(key, bytes)| with_bytes_field(json!({"bytes": bytes}), "key", key)).collect();
+        print_line(json!({"total": sums.total.to_json(), "prefixes": prefixes, "largest": largest}))?;
     } else {
         let rows = [sums.total.to_row(b"(total)")].into_iter().chain(shown.map(|(prefix, size)| size.to_row(prefix)));
         let prefixes = table(&["KEYS", "BYTES", "CHANGES", "HISTORY", "PREFIX"], rows, 1 + prefixes.len());
         let rows = largest.map(|(key, bytes)| vec![format_size(*bytes), cell(key)]);
-        data(format!("{prefixes}\n{}", table(&["BYTES", "LARGEST KEYS"], rows, sums.largest.len())).as_bytes())?;
+        print_bytes(format!("{prefixes}\n{}", table(&["BYTES", "LARGEST KEYS"], rows, sums.largest.len())).as_bytes())?;
     }
     Ok(Exit::Ok)
 }
 
-impl Sums {
+impl SizeTotals {
     fn scan(&mut self, store: &Store, prefix: &[u8], measure: Measure<'_>) -> Result<(), CommandError> {
         let mut next = Some(Vec::new());
         while let Some(cursor) = next {
@@ -60,7 +63,7 @@ impl Sums {
             };
             for row in page.rows.items() {
                 self.total.add(measure, row);
-                for level in levels(row.name, prefix.len()) {
+                for level in level_prefixes(row.name, prefix.len()) {
                     self.prefixes.entry(level.to_vec()).or_default().add(measure, row);
                 }
             }

@@ -5,14 +5,14 @@ use super::{
     is_json,
 };
 use crate::{
-    connection::point_in_time::{PointInTime, local_text, resolve_ages_by_cluster_clock},
+    connection::point_in_time::{PointInTime, format_local_time, resolve_ages_by_cluster_clock},
     exit::{CommandError, Exit},
     options::Global,
-    process::output::{columns, data, is_unprintable, line, notice},
+    process::output::{format_table, is_unprintable, print_bytes, print_line, print_notice},
 };
 use iosdb_core::{UnixTime, message::Topic};
 use iosdb_gateway::messages::iospb::{EventsResponse, MemberEvent, MissingMember};
-use iosdb_store::archive::Until;
+use iosdb_store::archive::ReplayLimit;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -24,11 +24,11 @@ pub fn run(
     only_errors: bool,
     limit: Option<usize>,
 ) -> Result<Exit, CommandError> {
-    period.into_iter().flatten().for_each(PointInTime::announce);
+    period.into_iter().flatten().for_each(PointInTime::announce_assumptions);
     resolve_ages_by_cluster_clock(global, period.each_mut().map(Option::as_mut))?;
-    let [from, to] = period.map(|point| match point.map(Until::from) {
+    let [from, to] = period.map(|point| match point.map(ReplayLimit::from) {
         None => Ok(None),
-        Some(Until::Time(time)) => Ok(Some(time.0)),
+        Some(ReplayLimit::Time(time)) => Ok(Some(time.0)),
         Some(_) => Err(CommandError::new(Exit::Usage, "events have no revisions; give an age such as 15m, or a time")),
     });
     let times = from?.unwrap_or(0)..=to?.unwrap_or(u64::MAX);
@@ -47,21 +47,31 @@ pub fn run(
     let limit = limit.unwrap_or(if is_json(global) || period[0].is_some() { usize::MAX } else { DEFAULT_ROWS });
     let (older, shown) = events.split_at(events.len().saturating_sub(limit));
     if is_json(global) {
-        line(json!({"events": Value::from_iter(shown.iter().map(to_json)), "missing": missing_to_json(&missing)}))?;
+        print_line(
+            json!({"events": Value::from_iter(shown.iter().map(to_json)), "missing": missing_to_json(&missing)}),
+        )?;
     } else {
-        data(columns(&["TIME", "AT", "LEVEL", "KIND", "EVENT"], &Vec::from_iter(shown.iter().map(row))).as_bytes())?;
+        print_bytes(
+            format_table(&["TIME", "AT", "LEVEL", "KIND", "EVENT"], &Vec::from_iter(shown.iter().map(event_row)))
+                .as_bytes(),
+        )?;
     }
     if !older.is_empty() {
-        notice(format_args!("these are the last {limit} of {} events; see --errors, --from and --limit", events.len()));
+        print_notice(format_args!(
+            "these are the last {limit} of {} events; see --errors, --from and --limit",
+            events.len()
+        ));
     }
     for MissingMember { name, reason } in &missing {
-        notice(format_args!("the events of {name} are missing: {reason}; see `ios doctor`"));
+        print_notice(format_args!("the events of {name} are missing: {reason}; see `ios doctor`"));
     }
     Ok(if missing.is_empty() { Exit::Ok } else { Exit::Unhealthy })
 }
 
-fn row(MemberEvent { time_ms, member, kind, level, text }: &MemberEvent) -> Vec<String> {
-    [&local_text(UnixTime(*time_ms)), member, level, kind, text].map(|cell| cell.replace(is_unprintable, "?")).into()
+fn event_row(MemberEvent { time_ms, member, kind, level, text }: &MemberEvent) -> Vec<String> {
+    [&format_local_time(UnixTime(*time_ms)), member, level, kind, text]
+        .map(|cell| cell.replace(is_unprintable, "?"))
+        .into()
 }
 
 fn to_json(MemberEvent { time_ms, member, kind, level, text }: &MemberEvent) -> Value {

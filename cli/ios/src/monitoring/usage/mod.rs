@@ -10,8 +10,8 @@ mod top;
 use crate::{
     connection::point_in_time::PointInTime,
     exit::{CommandError, Exit},
-    options::{Format, Global, duration},
-    process::output::{self, columns},
+    options::{Format, Global, parse_positive_duration},
+    process::output::{self, format_table},
 };
 use clap::Subcommand;
 use iosdb_core::Nanos;
@@ -50,7 +50,13 @@ pub enum UsageCommand {
         #[arg(long)]
         once: bool,
         /// Redraw after this time
-        #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration, conflicts_with = "once")]
+        #[arg(
+            long,
+            value_name = "TIME",
+            default_value = "1s",
+            value_parser = parse_positive_duration,
+            conflicts_with = "once"
+        )]
         every: Nanos,
         /// Show at most this many clients and this many prefixes [default: 20, or all in JSON]
         #[arg(long, value_name = "N")]
@@ -98,8 +104,8 @@ fn is_json(global: &Global) -> bool {
 fn table(heading: &[&str], rows: impl Iterator<Item = Vec<String>>, count: usize) -> String {
     let rows = Vec::from_iter(rows);
     match count.saturating_sub(rows.len()) {
-        0 => columns(heading, &rows),
-        more => format!("{}and {more} more\n", columns(heading, &rows)),
+        0 => format_table(heading, &rows),
+        more => format!("{}and {more} more\n", format_table(heading, &rows)),
     }
 }
 
@@ -107,7 +113,7 @@ fn table(heading: &[&str], rows: impl Iterator<Item = Vec<String>>, count: usize
 fn cell(bytes: impl AsRef<[u8]>) -> String {
     match bytes.as_ref() {
         b"" => "-".to_owned(),
-        bytes => output::cell(bytes),
+        bytes => output::format_cell(bytes),
     }
 }
 
@@ -120,7 +126,7 @@ fn format_size(bytes: u64) -> String {
 }
 
 /// Adds the field `name` to a JSON object. The field holds `bytes`, which is a key of the store or a prefix.
-fn with_bytes(mut object: Value, name: &str, bytes: &[u8]) -> Value {
+fn with_bytes_field(mut object: Value, name: &str, bytes: &[u8]) -> Value {
     insert_bytes(object.as_object_mut().expect("the caller passes an object"), name, bytes);
     object
 }

@@ -3,13 +3,13 @@
 use super::{
     cell,
     cluster_query::{ClusterQueryClient, describe_missing, missing_to_json, report_missing},
-    format_size, is_json, table, with_bytes,
+    format_size, is_json, table, with_bytes_field,
 };
 use crate::{
     exit::{CommandError, Exit},
     options::Global,
     process::{
-        output::{data, format_duration, line, redraw, terminal_size},
+        output::{format_duration, print_bytes, print_line, redraw, terminal_size},
         signals,
     },
 };
@@ -27,9 +27,9 @@ pub fn run(global: &Global, interval: Option<Nanos>, rows_max: usize) -> Result<
     let mut client = ClusterQueryClient::new(global)?;
     let top: TopResponse = client.send_request(Topic::Top)?;
     match interval.filter(|_| terminal_size().is_some()) {
-        _ if is_json(global) => line(to_json(&top, rows_max))?,
+        _ if is_json(global) => print_line(to_json(&top, rows_max))?,
         Some(interval) => return keep_redrawing(client, top, interval, rows_max),
-        None => data(tables(&top, rows_max).as_bytes())?,
+        None => print_bytes(format_tables(&top, rows_max).as_bytes())?,
     }
     Ok(report_missing(&top.missing))
 }
@@ -49,7 +49,7 @@ fn keep_redrawing(
                 let lines = terminal_size().map_or(usize::MAX, |(lines, _)| lines);
                 let rows_per_table = lines.saturating_sub(RESERVED_LINES + top.missing.len()) / 2;
                 let missing: String = top.missing.iter().map(|member| describe_missing(member) + "\n").collect();
-                format!("{missing}\n{}", tables(&top, rows_max.min(rows_per_table.max(1))))
+                format!("{missing}\n{}", format_tables(&top, rows_max.min(rows_per_table.max(1))))
             }
             Err(CommandError { exit: Exit::Unreachable, message, .. }) => message.replace("; ", "\n"),
             Err(error) => return Err(error),
@@ -60,12 +60,12 @@ fn keep_redrawing(
     }
 }
 
-fn tables(TopResponse { clients, prefixes, .. }: &TopResponse, rows_max: usize) -> String {
+fn format_tables(TopResponse { clients, prefixes, .. }: &TopResponse, rows_max: usize) -> String {
     let client = |TopClient { user, address, program, traffic, members, operation, key }: &TopClient| {
         let recent = if key.is_empty() { cell(operation) } else { format!("{operation} {}", cell(key)) };
-        [&[user, address, program].map(cell)[..], &cells(*traffic), &[members.join(","), recent]].concat()
+        [&[user, address, program].map(cell)[..], &traffic_cells(*traffic), &[members.join(","), recent]].concat()
     };
-    let prefix = |TopPrefix { prefix, traffic }: &TopPrefix| [&[cell(prefix)][..], &cells(*traffic)].concat();
+    let prefix = |TopPrefix { prefix, traffic }: &TopPrefix| [&[cell(prefix)][..], &traffic_cells(*traffic)].concat();
     let heading = [&["USER", "ADDRESS", "PROGRAM"][..], &TRAFFIC_HEADING, &["AT", "RECENT"]].concat();
     let clients = table(&heading, clients.iter().take(rows_max).map(client), clients.len());
     let heading = [&["PREFIX"][..], &TRAFFIC_HEADING].concat();
@@ -73,7 +73,7 @@ fn tables(TopResponse { clients, prefixes, .. }: &TopResponse, rows_max: usize) 
 }
 
 /// The cells under [`TRAFFIC_HEADING`]. `traffic` holds rates per minute, but the cells show rates per second.
-fn cells(traffic: Option<Traffic>) -> Vec<String> {
+fn traffic_cells(traffic: Option<Traffic>) -> Vec<String> {
     let traffic = traffic.unwrap_or_default();
     // Rates below 10 per second (600 per minute) get one decimal place, except for zero.
     let rate = |rate| format!("{:.*}", usize::from((1..600).contains(&rate)), per_second(rate));
@@ -93,9 +93,9 @@ fn to_json(top: &TopResponse, rows_max: usize) -> Value {
         let TopClient { user, address, program, traffic, members, operation, key } = client;
         let object =
             json!({"user": user, "address": address, "program": program, "members": members, "operation": operation});
-        with_traffic(with_bytes(object, "key", key), *traffic)
+        with_traffic(with_bytes_field(object, "key", key), *traffic)
     });
-    let prefix = |entry: &TopPrefix| with_traffic(with_bytes(json!({}), "prefix", &entry.prefix), entry.traffic);
+    let prefix = |entry: &TopPrefix| with_traffic(with_bytes_field(json!({}), "prefix", &entry.prefix), entry.traffic);
     let prefixes = Value::from_iter(top.prefixes.iter().take(rows_max).map(prefix));
     json!({"clients": Value::from_iter(clients), "prefixes": prefixes, "missing": missing_to_json(&top.missing)})
 }

@@ -11,12 +11,12 @@
 
 use crate::{
     exit::{CommandError, Exit},
-    options::node,
+    options::parse_node_id,
 };
 use iosdb_backup::durable;
 use iosdb_config::MemberConfig;
 use iosdb_core::{NodeId, message::is_wildcard};
-use iosdb_net::{clock::unix_seconds, names::host_of, random, tls::Description};
+use iosdb_net::{clock::unix_seconds, names::host_of, random, tls::PemEntry};
 use iosdb_server::GuardedPath;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
@@ -37,9 +37,9 @@ use std::{
 const CLIENT_CA: &str = "ca";
 const PEER_CA: &str = "peer-ca";
 /// The lists of issued and of revoked certificates. Each has one line `SERIAL AUTHORITY NAME` per certificate.
-const ISSUED: &str = "authority/issued";
-const REVOKED: &str = "authority/revoked";
-const REVOCATION_LIST: &str = "trust/revoked.crl";
+const ISSUED_FILE: &str = "authority/issued";
+const REVOKED_FILE: &str = "authority/revoked";
+const REVOCATION_LIST_FILE: &str = "trust/revoked.crl";
 /// The lifetime of a CA, which is also the maximum lifetime of a certificate.
 pub const DAYS_MAX: u32 = 3650;
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -85,7 +85,7 @@ impl Hosts {
     }
 
     /// Adds hosts to the certificate for clients. Wildcard hosts are added to the peer certificate too.
-    pub fn with(mut self, hosts: impl IntoIterator<Item = String>) -> Self {
+    pub fn with_client_hosts(mut self, hosts: impl IntoIterator<Item = String>) -> Self {
         self.client.extend(hosts);
         self.peer.extend(self.client.iter().filter(|host| host.starts_with("*.")).cloned());
         self
@@ -94,9 +94,9 @@ impl Hosts {
 
 /// The latest certificates of one owner.
 #[derive(Default)]
-pub struct Issued {
+pub struct IssuedCertificates {
     /// The certificates, each with the name of its file.
-    pub certificates: Vec<(String, Description)>,
+    pub certificates: Vec<(String, PemEntry)>,
     pub hosts: Hosts,
     pub days: Option<u32>,
     pub is_revoked: bool,
@@ -128,7 +128,7 @@ impl Authority {
             authority.write(&format!("authority/{ca}.key"), &key.serialize_pem())?;
             authority.write(&format!("trust/{ca}.crt"), &ca_certificate(ca, &key)?)?;
         }
-        authority.write(ISSUED, "")?;
+        authority.write(ISSUED_FILE, "")?;
         authority.write_revoked(&BTreeSet::new())?;
         Ok(authority)
     }
@@ -144,19 +144,22 @@ impl Authority {
     }
 
     /// The latest certificates of every member and user, including revoked ones.
-    pub fn issued(&self) -> Result<BTreeMap<Owner, Issued>, CommandError> {
-        let issued = self.read(ISSUED)?;
-        let revoked = self.revoked()?;
+    pub fn latest_certificates(&self) -> Result<BTreeMap<Owner, IssuedCertificates>, CommandError> {
+        let issued = self.read(ISSUED_FILE)?;
+        let revoked = self.revoked_lines()?;
         let mut latest = BTreeMap::new();
         for line in issued.lines() {
             let [serial, ca, name] = Vec::from_iter(line.splitn(3, ' '))[..] else {
-                return Err(CommandError::system(&format!("read {ISSUED}"), format!("the line {line:?} is damaged")));
+                return Err(CommandError::system(
+                    &format!("read {ISSUED_FILE}"),
+                    format!("the line {line:?} is damaged"),
+                ));
             };
             latest.insert((name, ca), (serial, line));
         }
-        let mut by_owner = BTreeMap::<_, Issued>::new();
+        let mut by_owner = BTreeMap::<_, IssuedCertificates>::new();
         for ((name, ca), (serial, line)) in latest {
-            let (owner, file) = match node(name).ok().filter(|_| name.starts_with('n')) {
+            let (owner, file) = match parse_node_id(name).ok().filter(|_| name.starts_with('n')) {
                 Some(id) if ca == PEER_CA => (Owner::Member(id), format!("{name}/peer.crt")),
                 Some(id) => (Owner::Member(id), format!("{name}/member.crt")),
                 None => (Owner::User(name.to_owned()), format!("users/{name}.crt")),
@@ -164,7 +167,7 @@ impl Authority {
             let entry = by_owner.entry(owner).or_default();
             entry.is_revoked |= revoked.contains(line);
             let text = self.read(&format!("authority/{serial}.crt")).or_else(|_| self.read(&file));
-            let Some(certificate) = text.ok().and_then(|text| Description::parse(text.as_bytes()).pop()) else {
+            let Some(certificate) = text.ok().and_then(|text| PemEntry::parse(text.as_bytes()).pop()) else {
                 if entry.is_revoked {
                     continue;
                 }
@@ -179,27 +182,32 @@ impl Authority {
         Ok(by_owner)
     }
 
-    /// The lines of [`ISSUED`] that the revocation list covers. `None` if that list is missing or corrupted.
-    fn published(&self) -> Result<Option<BTreeSet<String>>, CommandError> {
-        let lists = Description::parse(self.read(REVOCATION_LIST).unwrap_or_default().as_bytes());
+    /// The lines of [`ISSUED_FILE`] that the revocation list covers. `None` if that list is missing or corrupted.
+    fn published_revocations(&self) -> Result<Option<BTreeSet<String>>, CommandError> {
+        let lists = PemEntry::parse(self.read(REVOCATION_LIST_FILE).unwrap_or_default().as_bytes());
         let serials = BTreeSet::from_iter(
-            lists.iter().flat_map(Description::revoked_numbers).map(|serial| format!("{serial:032x}")),
+            lists.iter().flat_map(PemEntry::revoked_numbers).map(|serial| format!("{serial:032x}")),
         );
-        let issued = self.read(ISSUED)?;
+        let issued = self.read(ISSUED_FILE)?;
         let lines = issued.lines().filter(|line| line.split_once(' ').is_some_and(|parts| serials.contains(parts.0)));
         Ok((lists.len() >= [CLIENT_CA, PEER_CA].len()).then(|| lines.map(str::to_owned).collect()))
     }
 
-    /// The lines of all revoked certificates. This is the union of [`REVOKED`] and the revocation list, so that
+    /// The lines of all revoked certificates. This is the union of [`REVOKED_FILE`] and the revocation list, so that
     /// restoring an old copy of one file does not make a revoked certificate valid again.
-    fn revoked(&self) -> Result<BTreeSet<String>, CommandError> {
-        Ok(self.read(REVOKED)?.lines().map(str::to_owned).chain(self.published()?.unwrap_or_default()).collect())
+    fn revoked_lines(&self) -> Result<BTreeSet<String>, CommandError> {
+        Ok(self
+            .read(REVOKED_FILE)?
+            .lines()
+            .map(str::to_owned)
+            .chain(self.published_revocations()?.unwrap_or_default())
+            .collect())
     }
 
     /// Whether the revocation list covers all revoked certificates. It does not after an interrupted revocation, for
     /// example.
     pub fn is_revocation_list_complete(&self) -> Result<bool, CommandError> {
-        Ok(self.published()? == Some(self.revoked()?))
+        Ok(self.published_revocations()? == Some(self.revoked_lines()?))
     }
 
     /// Renews the CAs and revocation lists that would cause a warning within `days`. Returns whether there were any. A
@@ -208,12 +216,12 @@ impl Authority {
         let horizon = unix_seconds() + (DAY * days).as_secs();
         let mut has_renewed = false;
         let first_expiry =
-            |pem: &str| Description::parse(pem.as_bytes()).into_iter().next().map(|description| description.expiry);
+            |pem: &str| PemEntry::parse(pem.as_bytes()).into_iter().next().map(|description| description.expiry);
         let lasts_long_enough = |pem: &str| first_expiry(pem).is_some_and(|expiry| expiry.warn_after() > horizon);
         for ca in [CLIENT_CA, PEER_CA] {
             let file = format!("trust/{ca}.crt");
             let old = self.read(&file)?;
-            let new = ca_certificate(ca, &self.key(ca)?)?;
+            let new = ca_certificate(ca, &self.read_ca_key(ca)?)?;
             // The operator may have added other authorities to the file.
             let is_own = |pem: &&str| {
                 first_expiry(pem).map(|expiry| expiry.name) == first_expiry(&new).map(|expiry| expiry.name)
@@ -224,8 +232,8 @@ impl Authority {
                 has_renewed = true;
             }
         }
-        if !self.is_revocation_list_complete()? || !lasts_long_enough(&self.read(REVOCATION_LIST)?) {
-            self.write_revoked(&self.revoked()?)?;
+        if !self.is_revocation_list_complete()? || !lasts_long_enough(&self.read(REVOCATION_LIST_FILE)?) {
+            self.write_revoked(&self.revoked_lines()?)?;
             has_renewed = true;
         }
         Ok(has_renewed)
@@ -234,24 +242,29 @@ impl Authority {
     /// Issues a member's server and peer certificates.
     pub fn issue_member(&self, id: NodeId, hosts: &Hosts, days: u32) -> Result<(), CommandError> {
         let name = id.to_string();
-        self.issue(&format!("{name}/member"), CLIENT_CA, params(&name, &hosts.client, &[ServerAuth], days)?, &name)?;
+        self.issue(
+            &format!("{name}/member"),
+            CLIENT_CA,
+            leaf_params(&name, &hosts.client, &[ServerAuth], days)?,
+            &name,
+        )?;
         self.issue(
             &format!("{name}/peer"),
             PEER_CA,
-            params(&name, &hosts.peer, &[ServerAuth, ClientAuth], days)?,
+            leaf_params(&name, &hosts.peer, &[ServerAuth, ClientAuth], days)?,
             &name,
         )
     }
 
-    /// Issues a client certificate. Returns [the files](Self::files_of) that the user needs.
+    /// Issues a client certificate. Returns [the files](Self::user_tls_files) that the user needs.
     pub fn issue_user(&self, user: &str, days: u32) -> Result<[PathBuf; 3], CommandError> {
         let stem = format!("users/{user}");
-        self.issue(&stem, CLIENT_CA, params(user, &BTreeSet::new(), &[ClientAuth], days)?, user)?;
-        Ok(self.files_of(user))
+        self.issue(&stem, CLIENT_CA, leaf_params(user, &BTreeSet::new(), &[ClientAuth], days)?, user)?;
+        Ok(self.user_tls_files(user))
     }
 
     /// The paths of the CA certificate, the user's certificate and its key.
-    pub fn files_of(&self, user: &str) -> [PathBuf; 3] {
+    pub fn user_tls_files(&self, user: &str) -> [PathBuf; 3] {
         [format!("trust/{CLIENT_CA}.crt"), format!("users/{user}.crt"), format!("users/{user}.key")]
             .map(|file| self.directory.join(file))
     }
@@ -264,19 +277,19 @@ impl Authority {
         let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer(ca)?).map_err(certificate_error)?;
         self.write(&format!("authority/{serial:032x}.crt"), &certificate.pem())?;
-        self.write(ISSUED, &format!("{}{serial:032x} {ca} {name}\n", self.read(ISSUED)?))?;
+        self.write(ISSUED_FILE, &format!("{}{serial:032x} {ca} {name}\n", self.read(ISSUED_FILE)?))?;
         self.write(&format!("{stem}.key"), &key.serialize_pem())?;
         self.write(&format!("{stem}.crt"), &certificate.pem())
     }
 
     /// Revokes all certificates that were issued for a user or a member so far. Returns how many.
     pub fn revoke(&self, name: &str) -> Result<usize, CommandError> {
-        let issued = self.read(ISSUED)?;
-        let mut revoked = self.revoked()?;
+        let issued = self.read(ISSUED_FILE)?;
+        let mut revoked = self.revoked_lines()?;
         let lines_to_revoke: Vec<&str> =
             issued.lines().filter(|line| line.splitn(3, ' ').nth(2) == Some(name)).collect();
         if lines_to_revoke.is_empty() {
-            let message = format!("{} lists no certificate of {name}", self.directory.join(ISSUED).display());
+            let message = format!("{} lists no certificate of {name}", self.directory.join(ISSUED_FILE).display());
             return Err(CommandError::new(Exit::Usage, message));
         }
         revoked.extend(lines_to_revoke.iter().copied().map(str::to_owned));
@@ -284,7 +297,7 @@ impl Authority {
         Ok(lines_to_revoke.len())
     }
 
-    /// Writes `lines` to the file [`REVOKED`]. Also writes them to `trust/revoked.crl`, as one signed CRL per CA.
+    /// Writes `lines` to the file [`REVOKED_FILE`]. Also writes them to `trust/revoked.crl`, as one signed CRL per CA.
     fn write_revoked(&self, lines: &BTreeSet<String>) -> Result<(), CommandError> {
         let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds());
         let mut lists = String::new();
@@ -313,23 +326,23 @@ impl Authority {
             };
             lists += &list.signed_by(&self.issuer(ca)?).and_then(|list| list.pem()).map_err(certificate_error)?;
         }
-        self.write(REVOKED, &String::from_iter(lines.iter().flat_map(|line| [line.as_str(), "\n"])))?;
-        self.write(REVOCATION_LIST, &lists)
+        self.write(REVOKED_FILE, &String::from_iter(lines.iter().flat_map(|line| [line.as_str(), "\n"])))?;
+        self.write(REVOCATION_LIST_FILE, &lists)
     }
 
     fn issuer(&self, ca: &str) -> Result<Issuer<'static, KeyPair>, CommandError> {
-        self.key(ca).map(|key| Issuer::new(ca_params(ca, &key), key))
+        self.read_ca_key(ca).map(|key| Issuer::new(ca_params(ca, &key), key))
     }
 
-    fn key(&self, ca: &str) -> Result<KeyPair, CommandError> {
+    fn read_ca_key(&self, ca: &str) -> Result<KeyPair, CommandError> {
         let name = format!("authority/{ca}.key");
         let key = KeyPair::from_pem(&self.read(&name)?);
         key.map_err(|error| CommandError::system(&format!("use {}", self.directory.join(name).display()), error))
     }
 
     /// Opens the directory of the file `name`, and returns it with the rest of the name. This may run as root on files
-    /// that a service owns, so neither a symbolic link nor a name from [`ISSUED`] may lead out of the directory.
-    fn locate<'a>(&self, name: &'a str) -> io::Result<(File, &'a str)> {
+    /// that a service owns, so neither a symbolic link nor a name from [`ISSUED_FILE`] may lead out of the directory.
+    fn open_parent<'a>(&self, name: &'a str) -> io::Result<(File, &'a str)> {
         let (parent, file) =
             name.split_once('/').filter(|parts| !parts.1.contains('/')).ok_or(io::ErrorKind::InvalidFilename)?;
         let path = self.directory.join(parent);
@@ -340,7 +353,7 @@ impl Authority {
 
     fn read(&self, name: &str) -> Result<String, CommandError> {
         let path = self.directory.join(name);
-        let text = self.locate(name).and_then(|(parent, name)| {
+        let text = self.open_parent(name).and_then(|(parent, name)| {
             let file = GuardedPath::at(parent, name.as_ref())?.open(OFlags::NOFOLLOW | OFlags::NONBLOCK);
             io::read_to_string(file.map_err(|error| open_error(&path, error))?)
         });
@@ -353,7 +366,7 @@ impl Authority {
         let mode = Mode::from_raw_mode(if name.ends_with(".key") { 0o600 } else { 0o644 });
         let write = || {
             durable::create_directory(&self.directory.join(name.split('/').next().unwrap_or(name)), 0o777)?;
-            let (parent, name) = self.locate(name)?;
+            let (parent, name) = self.open_parent(name)?;
             let new = format!("{name}.new");
             // Remove a temporary file from an earlier attempt instead of reusing it, because it may be a link, or open
             // in another process. If the removal fails, so does the exclusive creation below.
@@ -437,7 +450,7 @@ fn ca_params(ca: &str, key: &KeyPair) -> CertificateParams {
 }
 
 /// The parameters of a certificate for a member or a user.
-fn params(
+fn leaf_params(
     name: &str,
     hosts: &BTreeSet<String>,
     usages: &[ExtendedKeyUsagePurpose],

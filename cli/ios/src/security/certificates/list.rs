@@ -4,11 +4,11 @@ use super::Authority;
 use crate::{
     exit::{CommandError, Exit},
     options::Format,
-    process::output::{cell, columns, data, line, notice},
+    process::output::{format_cell, format_table, print_bytes, print_line, print_notice},
 };
 use iosdb_admin::access::RENEWAL_HINT;
 use iosdb_core::{UnixTime, message::Holder};
-use iosdb_net::{clock::unix_seconds, tls::Description};
+use iosdb_net::{clock::unix_seconds, tls::PemEntry};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
@@ -17,50 +17,50 @@ use std::{
 };
 
 pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandError> {
-    let mut found = Vec::new();
+    let mut certificates = Vec::new();
     let mut unfinished_revocations = BTreeSet::new();
     if directory.join("authority").exists() {
-        scan(&directory.join("trust"), 0, &mut found)?;
+        collect_certificates(&directory.join("trust"), 0, &mut certificates)?;
         let authority = Authority::open(directory)?;
-        for issued in authority.issued()?.into_values() {
+        for issued in authority.latest_certificates()?.into_values() {
             for (file, recorded) in issued.certificates {
                 // Prefer the actual file, because after an interrupted renewal it is older than the authority's record.
                 let path = directory.join(file);
-                let actual = path.is_file().then(|| Description::read(&path).ok()?.into_iter().next()).flatten();
+                let actual = path.is_file().then(|| PemEntry::read(&path).ok()?.into_iter().next()).flatten();
                 unfinished_revocations.extend(issued.is_revoked.then(|| path.clone()));
-                found.push((path, actual.unwrap_or(recorded)));
+                certificates.push((path, actual.unwrap_or(recorded)));
             }
         }
         if authority.is_revocation_list_complete()? {
             unfinished_revocations.clear();
         } else {
-            notice(
+            print_notice(
                 "warning: trust/revoked.crl is missing or incomplete, so revoked certificates may still work. \
                  Run `ios tls renew`, and copy that file to every member",
             );
         }
     } else {
-        scan(directory, 1, &mut found)?;
+        collect_certificates(directory, 1, &mut certificates)?;
     }
-    if found.is_empty() {
+    if certificates.is_empty() {
         return Err(CommandError::new(Exit::Usage, format!("{} has no certificates; set --dir", directory.display())));
     }
-    found.sort_by_key(|(path, description)| (description.expiry.holder, path.clone()));
+    certificates.sort_by_key(|(path, description)| (description.expiry.holder, path.clone()));
     let mut rows = Vec::new();
     let mut values = Vec::new();
     let mut needs_renewal = false;
-    for (path, description @ Description { expiry, hosts, .. }) in &found {
+    for (path, description @ PemEntry { expiry, hosts, .. }) in &certificates {
         let kind = match expiry.holder {
             Holder::Authority => "authority",
             Holder::RevocationList => "revocations",
             Holder::Member => "member",
             Holder::Client => "user",
         };
-        let is_revoked = found.iter().any(|(_, list)| list.revokes(description));
+        let is_revoked = certificates.iter().any(|(_, list)| list.revokes(description));
         let fault = match expiry.holder {
             Holder::Authority | Holder::RevocationList => None,
             _ if unfinished_revocations.contains(path) => Some("revocation unfinished"),
-            _ => Description::fault_of_pair(path, &path.with_extension("key")),
+            _ => PemEntry::fault_of_pair(path, &path.with_extension("key")),
         };
         let warning = fault.map(str::to_owned).or_else(|| expiry.warning(unix_seconds())).filter(|_| !is_revoked);
         needs_renewal |= warning.is_some();
@@ -69,24 +69,30 @@ pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandErro
         let expiry_time = format!("{:.0}", UnixTime(expiry.not_after * 1000));
         let file = path.strip_prefix(directory).unwrap_or(path).display().to_string();
         let shown_hosts = if hosts.is_empty() { "-".to_owned() } else { hosts.join(",") };
-        rows.push([kind, name, &expiry_time, state, &file, &shown_hosts].map(|text| cell(text.as_bytes())).to_vec());
+        rows.push(
+            [kind, name, &expiry_time, state, &file, &shown_hosts].map(|text| format_cell(text.as_bytes())).to_vec(),
+        );
         values.push(json!({
             "kind": kind, "name": name, "ends": expiry_time, "state": state, "file": file, "hosts": hosts,
         }));
     }
     match format {
-        Some(Format::Json) => line(Value::from(values)),
-        Some(Format::Simple) => rows.iter().try_for_each(|row| line(row.join("\t"))),
-        _ => data(columns(&["KIND", "NAME", "ENDS", "STATE", "FILE", "HOSTS"], &rows).as_bytes()),
+        Some(Format::Json) => print_line(Value::from(values)),
+        Some(Format::Simple) => rows.iter().try_for_each(|row| print_line(row.join("\t"))),
+        _ => print_bytes(format_table(&["KIND", "NAME", "ENDS", "STATE", "FILE", "HOSTS"], &rows).as_bytes()),
     }?;
     if needs_renewal {
-        notice(RENEWAL_HINT);
+        print_notice(RENEWAL_HINT);
     }
     Ok(Exit::Ok)
 }
 
 /// Collects the certificates and lists in `directory`, and in `depth` levels below it.
-fn scan(directory: &Path, depth: u8, found: &mut Vec<(PathBuf, Description)>) -> Result<(), CommandError> {
+fn collect_certificates(
+    directory: &Path,
+    depth: u8,
+    certificates: &mut Vec<(PathBuf, PemEntry)>,
+) -> Result<(), CommandError> {
     let unreadable = |error| {
         let message =
             format!("cannot read {}: {error}. --dir names the directory of the certificates", directory.display());
@@ -96,14 +102,13 @@ fn scan(directory: &Path, depth: u8, found: &mut Vec<(PathBuf, Description)>) ->
         let path = entry.map_err(unreadable)?.path();
         let extension = path.extension().and_then(|extension| extension.to_str());
         if path.is_dir() && depth > 0 {
-            scan(&path, depth - 1, found)?;
+            collect_certificates(&path, depth - 1, certificates)?;
         } else if path.is_file() && matches!(extension, Some("crt" | "crl" | "pem")) {
-            let contents =
-                Description::read(&path).map_err(|error| CommandError::new(Exit::Error, error.to_string()))?;
+            let contents = PemEntry::read(&path).map_err(|error| CommandError::new(Exit::Error, error.to_string()))?;
             if contents.is_empty() && extension != Some("pem") {
-                notice(format_args!("warning: {} is damaged, or not in PEM format", path.display()));
+                print_notice(format_args!("warning: {} is damaged, or not in PEM format", path.display()));
             }
-            found.extend(contents.into_iter().map(|description| (path.clone(), description)));
+            certificates.extend(contents.into_iter().map(|description| (path.clone(), description)));
         }
     }
     Ok(())

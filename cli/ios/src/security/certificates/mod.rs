@@ -7,10 +7,10 @@ mod plan;
 pub use authority::{Authority, Hosts, tls_table};
 
 use crate::{
-    connection::file,
+    connection::read_cluster_file,
     exit::{CommandError, Exit},
-    options::{Global, node},
-    process::output::{data, notice},
+    options::{Global, parse_node_id},
+    process::output::{print_bytes, print_notice},
 };
 use authority::{DAYS_MAX, Owner};
 use clap::{Args, Subcommand};
@@ -26,7 +26,7 @@ use std::{
 /// The directory of the certificates, next to the configuration file.
 pub const DIRECTORY: &str = "tls";
 /// The default lifetime of a certificate.
-pub const DAYS: u32 = 365;
+pub const DEFAULT_DAYS: u32 = 365;
 /// The user whose certificate `ios tls init` makes.
 pub const FIRST_USER: &str = "root";
 
@@ -63,7 +63,7 @@ enum Action {
     #[command(before_help = "Example:\n  ios tls issue billing")]
     Issue {
         /// The user, which becomes the common name of the certificate
-        #[arg(value_parser = user)]
+        #[arg(value_parser = parse_user)]
         user: String,
         #[command(flatten)]
         lifetime: Lifetime,
@@ -78,7 +78,7 @@ enum Action {
     )]
     Renew {
         /// Users, or members such as n3 [default: all]
-        #[arg(value_name = "NAME", value_parser = owner)]
+        #[arg(value_name = "NAME", value_parser = parse_owner)]
         owners: Vec<String>,
         /// Hosts that the members' certificates no longer need, as `ios tls list` shows them
         #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
@@ -105,11 +105,11 @@ struct Lifetime {
 #[derive(Args, Clone, Debug)]
 struct ForMembers {
     /// Additional names or IP addresses by which clients reach the members, for example the name of a load balancer
-    #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',', value_parser = host)]
+    #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',', value_parser = parse_host)]
     hosts: Vec<String>,
     /// Make the members' certificates valid for every host in this domain, so that all pods of a StatefulSet can share
     /// those of n0
-    #[arg(long, value_name = "DOMAIN", value_parser = domain)]
+    #[arg(long, value_name = "DOMAIN", value_parser = parse_domain)]
     domain: Option<String>,
     #[command(flatten)]
     lifetime: Lifetime,
@@ -121,24 +121,24 @@ impl ForMembers {
         members: Vec<iosdb_config::MemberConfig>,
         earlier: Option<&Authority>,
     ) -> Result<Plan, CommandError> {
-        let earlier = earlier.map(Authority::issued).transpose()?.unwrap_or_default();
+        let earlier = earlier.map(Authority::latest_certificates).transpose()?.unwrap_or_default();
         let wildcard = self.domain.iter().map(|domain| format!("*.{domain}"));
         let added_hosts = wildcard.chain(self.hosts.clone()).collect();
-        Ok(Plan { earlier, members, added_hosts, dropped_hosts: Vec::new(), days: self.lifetime.days })
+        Ok(Plan { already_issued: earlier, members, added_hosts, dropped_hosts: Vec::new(), days: self.lifetime.days })
     }
 }
 
-fn owner(text: &str) -> Result<String, String> {
-    node(text).map(|_| text.to_owned()).or_else(|_| user(text))
+fn parse_owner(text: &str) -> Result<String, String> {
+    parse_node_id(text).map(|_| text.to_owned()).or_else(|_| parse_user(text))
 }
 
-fn host(text: &str) -> Result<String, String> {
+fn parse_host(text: &str) -> Result<String, String> {
     ServerName::try_from(text)
         .map(|_| text.to_owned())
         .map_err(|_| "expected a name or an IP address, without a port".to_owned())
 }
 
-fn domain(text: &str) -> Result<String, String> {
+fn parse_domain(text: &str) -> Result<String, String> {
     match ServerName::try_from(text) {
         // TLS libraries reject a wildcard that is followed by only one label.
         Ok(ServerName::DnsName(_)) if text.contains('.') && !text.ends_with('.') => Ok(text.to_owned()),
@@ -146,12 +146,12 @@ fn domain(text: &str) -> Result<String, String> {
     }
 }
 
-fn user(text: &str) -> Result<String, String> {
+fn parse_user(text: &str) -> Result<String, String> {
     Caller::ANONYMOUS.with_user(text).map_err(|error| error.to_string())?;
     if text.is_empty() || text.contains('/') {
         return Err("a user name is used as a file name, so it cannot be empty or contain a /".to_owned());
     }
-    if text.starts_with('n') && node(text).is_ok() {
+    if text.starts_with('n') && parse_node_id(text).is_ok() {
         return Err("that is the name of a member; `ios tls renew` makes its certificates".to_owned());
     }
     Ok(text.to_owned())
@@ -161,66 +161,69 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
     let beside_config = global.config.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).join(DIRECTORY);
     let directory = dir.as_ref().unwrap_or(&beside_config);
     let shown = directory.display();
-    let configured = || global.config.as_ref().map_or(Ok(Vec::new()), |_| file(global).map(|file| file.members));
+    let configured =
+        || global.config.as_ref().map_or(Ok(Vec::new()), |_| read_cluster_file(global).map(|file| file.members));
     match action {
         Action::List => return list::run(directory, global.output),
         Action::Init { like, options } => {
-            let members = if like.is_some() { configured()? } else { file(global)?.members };
+            let members = if like.is_some() { configured()? } else { read_cluster_file(global)?.members };
             let plan = options.plan(members, like.as_deref().map(Authority::open).transpose()?.as_ref())?;
             let authority = Authority::create(directory)?;
             let mut owners = plan.all_owners();
             owners.insert(Owner::User(FIRST_USER.to_owned()));
             owners.iter().try_for_each(|owner| plan.issue(&authority, owner))?;
-            let files = authority.files_of(FIRST_USER);
+            let files = authority.user_tls_files(FIRST_USER);
             let path_in_table = dir.as_ref().map_or(Ok(DIRECTORY.into()), std::path::absolute);
             let table = tls_table(&path_in_table.map_err(|error| CommandError::system("find the directory", error))?);
-            let hint = print_table(&table, global.config.as_deref())?;
-            notice(format_args!(
+            let hint = print_tls_table(&table, global.config.as_deref())?;
+            print_notice(format_args!(
                 "made {shown}. {hint}. Each member needs {shown}/trust and its own directory, such as \
                  {shown}/n0.\nFor commands as {FIRST_USER}:  {}",
                 export_command(&files)
             ));
         }
         Action::Issue { user, lifetime } => {
-            let files = Authority::open(directory)?.issue_user(user, lifetime.days.unwrap_or(DAYS))?;
-            notice(format_args!("made the certificate of {user}. To use it:  {}", export_command(&files)));
+            let files = Authority::open(directory)?.issue_user(user, lifetime.days.unwrap_or(DEFAULT_DAYS))?;
+            print_notice(format_args!("made the certificate of {user}. To use it:  {}", export_command(&files)));
         }
         Action::Renew { owners, drop_host, options } => {
             let authority = Authority::open(directory)?;
             let plan = Plan { dropped_hosts: drop_host.clone(), ..options.plan(configured()?, Some(&authority))? };
-            renew(&authority, directory, &plan, &Vec::from_iter(owners.iter().map(|name| plan.owner(name))))?;
+            renew(&authority, directory, &plan, &Vec::from_iter(owners.iter().map(|name| plan.owner_named(name))))?;
         }
         Action::Revoke { name } => {
             let count = Authority::open(directory)?.revoke(name)?;
-            notice(format_args!(
+            print_notice(format_args!(
                 "revoked the certificates of {name}, {count} in all; copy {shown}/trust/revoked.crl to every member"
             ));
         }
     }
-    notice(format_args!("Whoever has {shown}/authority can make any certificate. Keep it off the members' machines."));
+    print_notice(format_args!(
+        "Whoever has {shown}/authority can make any certificate. Keep it off the members' machines."
+    ));
     Ok(Exit::Ok)
 }
 
 /// Renews the certificates of `named`, or of all owners if `named` is empty, and prints where to copy each file.
 fn renew(authority: &Authority, directory: &Path, plan: &Plan, named: &[Owner]) -> Result<(), CommandError> {
-    named.iter().try_for_each(|owner| plan.check(owner))?;
-    let is_unknown = |host: &&String| !plan.earlier.values().any(|issued| issued.hosts.client.contains(*host));
+    named.iter().try_for_each(|owner| plan.check_renewable(owner))?;
+    let is_unknown = |host: &&String| !plan.already_issued.values().any(|issued| issued.hosts.client.contains(*host));
     if let Some(host) = plan.dropped_hosts.iter().find(is_unknown) {
         return Err(CommandError::new(Exit::Usage, format!("no member has the host {host}; see `ios tls list`")));
     }
     let owners = if named.is_empty() { plan.all_owners() } else { named.iter().cloned().collect() };
     let shown = directory.display();
-    if authority.renew_trust(owners.iter().map(|owner| plan.days_of(owner)).fold(DAYS, u32::max))? {
-        notice(format_args!("made {shown}/trust; copy it to every member, and its ca.crt to every client"));
+    if authority.renew_trust(owners.iter().map(|owner| plan.lifetime_days(owner)).fold(DEFAULT_DAYS, u32::max))? {
+        print_notice(format_args!("made {shown}/trust; copy it to every member, and its ca.crt to every client"));
     }
     for owner in &owners {
         plan.issue(authority, owner)?;
-        notice(match owner {
+        print_notice(match owner {
             Owner::Member(id) => format!("made {shown}/{id}; copy it to member {id}"),
             Owner::User(user) => format!("made {shown}/users/{user}.crt and .key; copy them to each client of {user}"),
         });
     }
-    notice(
+    print_notice(
         "The old files stay valid until they end. Members and `ios` read the new ones without a restart, if they may: \
          with the package, run `chown -R ios:ios /etc/ios/tls` after copying.",
     );
@@ -229,8 +232,8 @@ fn renew(authority: &Authority, directory: &Path, plan: &Plan, named: &[Owner]) 
 
 /// Prints the TOML table `[tls]`, and returns a hint about the user's next step. The configuration file is not read
 /// until the table is printed, because the shell may append the table to that file.
-fn print_table(table: &str, config: Option<&Path>) -> Result<String, CommandError> {
-    data(table.as_bytes())?;
+fn print_tls_table(table: &str, config: Option<&Path>) -> Result<String, CommandError> {
+    print_bytes(table.as_bytes())?;
     // Skip anything but a regular file: reading a pipe a second time could block.
     let text = config.filter(|path| path.is_file()).and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
     let name = config.unwrap_or(Path::new("ios.toml")).display();

@@ -5,7 +5,7 @@
 use super::scratch;
 use crate::{
     exit::{CommandError, Exit},
-    process::output::line,
+    process::output::print_line,
 };
 use rustix::{io::ioctl_fionread, process, termios::tcgetpgrp};
 use std::{
@@ -20,13 +20,14 @@ use std::{
 };
 
 /// The environment variable that holds the path of the socket.
-pub const VARIABLE: &str = "IOS_DEV_SOCKET";
-/// The socket's name if `ios dev` runs without a user's command. Only such sockets are found without [`VARIABLE`].
-const PUBLIC_NAME: &str = "socket";
+pub const SOCKET_VARIABLE: &str = "IOS_DEV_SOCKET";
+/// The socket's name if `ios dev` runs without a user's command. Only such sockets are found without
+/// [`SOCKET_VARIABLE`].
+const PUBLIC_SOCKET_NAME: &str = "socket";
 const LINE_BYTES_MAX: usize = 1024;
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub struct Control {
+pub struct ControlSocket {
     pub path: PathBuf,
     listener: UnixListener,
 }
@@ -37,9 +38,9 @@ pub struct Request {
     pub sender: Option<UnixStream>,
 }
 
-impl Control {
+impl ControlSocket {
     pub fn listen(directory: &Path, has_command: bool) -> Result<Self, CommandError> {
-        let path = directory.join(if has_command { "command" } else { PUBLIC_NAME });
+        let path = directory.join(if has_command { "command" } else { PUBLIC_SOCKET_NAME });
         let listener = UnixListener::bind(&path).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
         let with_hint = |error| format!("{error}; set TMPDIR to another directory");
         let to_error = |error| CommandError::system(&format!("listen at {}", path.display()), with_hint(error));
@@ -47,7 +48,7 @@ impl Control {
     }
 
     pub fn next(&self) -> Option<Request> {
-        let typed = || typed_line().filter(|line| !line.trim().is_empty());
+        let typed = || read_typed_line().filter(|line| !line.trim().is_empty());
         self.receive().or_else(|| Some(Request { line: typed()?, sender: None }))
     }
 
@@ -62,7 +63,7 @@ impl Control {
 
 /// Reads a line that was typed on the terminal, if there is one. Never blocks, and reads only in the foreground,
 /// because the system suspends a background job that reads from its terminal.
-fn typed_line() -> Option<String> {
+fn read_typed_line() -> Option<String> {
     let terminal = io::stdin();
     let mut bytes = [0; LINE_BYTES_MAX];
     let is_foreground = || tcgetpgrp(&terminal).ok().is_none_or(|group| group == process::getpgrp());
@@ -79,8 +80,8 @@ pub fn respond(mut sender: UnixStream, result: &Result<String, String>) {
 }
 
 /// `ios dev fault`: sends a fault command to a running `ios dev`, and prints the response.
-pub fn send(socket: Option<&Path>, arguments: &[String]) -> Result<Exit, CommandError> {
-    let path = socket.map_or_else(find, |path| Ok(path.to_owned()))?;
+pub fn send_fault_command(socket: Option<&Path>, arguments: &[String]) -> Result<Exit, CommandError> {
+    let path = socket.map_or_else(find_socket, |path| Ok(path.to_owned()))?;
     let exchange = || -> io::Result<Result<String, String>> {
         let mut stream = UnixStream::connect(&path)?;
         stream.write_all(format!("{}\n", arguments.join(" ")).as_bytes())?;
@@ -89,18 +90,18 @@ pub fn send(socket: Option<&Path>, arguments: &[String]) -> Result<Exit, Command
     let result = exchange().map_err(|error| {
         CommandError::new(Exit::Unreachable, format!("`ios dev` does not answer at {}: {error}", path.display()))
     })?;
-    line(result.map_err(|message| CommandError::new(Exit::Usage, message))?)?;
+    print_line(result.map_err(|message| CommandError::new(Exit::Usage, message))?)?;
     Ok(Exit::Ok)
 }
 
 /// Finds the socket of the `ios dev` that this user runs without a command. Fails unless there is exactly one.
-fn find() -> Result<PathBuf, CommandError> {
+fn find_socket() -> Result<PathBuf, CommandError> {
     let is_own = |entry: &fs::DirEntry| {
         entry.file_name().as_encoded_bytes().starts_with(scratch::NAME.as_bytes())
             && entry.metadata().is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == process::geteuid().as_raw())
     };
     let directories = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten().filter(is_own);
-    let sockets = directories.map(|entry| entry.path().join(PUBLIC_NAME));
+    let sockets = directories.map(|entry| entry.path().join(PUBLIC_SOCKET_NAME));
     match &Vec::from_iter(sockets.filter(|path| UnixStream::connect(path).is_ok()))[..] {
         [only] => Ok(only.clone()),
         [] => Err(CommandError::new(Exit::Unreachable, "no `ios dev` of this user runs; start one: ios dev -n 3")),

@@ -23,7 +23,7 @@ const MEMBER_FAULTS: [(&str, &str); 3] = [
     ("partition", "partition leader | rest for=2s"),
 ];
 /// The pause before each fault of a member is random, between this duration and twice as long.
-const INTERVAL: Nanos = Nanos::secs(5);
+const MEMBER_FAULT_INTERVAL: Nanos = Nanos::secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct FaultOptions {
@@ -44,13 +44,13 @@ pub struct FaultOptions {
 
 pub struct Faults {
     /// The faults of calls. It has no kinds if only members fail.
-    plan: Plan,
+    call_fault_plan: Plan,
     member_faults: Vec<(&'static str, &'static str)>,
     has_own_seed: bool,
     /// The state of the random number generator for faults of members.
     rng_state: u64,
     /// When the next fault of a member is due, counted from the start of the service.
-    next_at: Time,
+    next_member_fault_at: Time,
     /// The log of each member, and its last line if that is incomplete.
     logs: Vec<(BufReader<File>, Vec<u8>)>,
     counts: BTreeMap<String, u64>,
@@ -85,17 +85,26 @@ impl Faults {
         let logs = Vec::new();
         let counts = BTreeMap::new();
         let has_own_seed = options.seed.is_some();
-        let mut faults = Self { plan, member_faults, has_own_seed, rng_state: seed, next_at: Time::ZERO, logs, counts };
-        faults.schedule(Time::ZERO);
+        let mut faults = Self {
+            call_fault_plan: plan,
+            member_faults,
+            has_own_seed,
+            rng_state: seed,
+            next_member_fault_at: Time::ZERO,
+            logs,
+            counts,
+        };
+        faults.schedule_member_fault(Time::ZERO);
         Ok(Some(faults))
     }
 
     /// The value of [`VARIABLE`] for the members.
-    pub fn variable(&self) -> Option<String> {
-        (!self.plan.kinds.is_empty()).then(|| self.plan.to_string())
+    pub fn variable_value(&self) -> Option<String> {
+        (!self.call_fault_plan.kinds.is_empty()).then(|| self.call_fault_plan.to_string())
     }
 
-    /// Opens the members' logs at their ends, so that [`Faults::next_logged`] finds what is logged from now on.
+    /// Opens the members' logs at their ends, so that [`Faults::next_logged_call_fault`] finds what is logged from now
+    /// on.
     pub fn open_logs(&mut self, cluster: &LocalCluster) -> Result<(), CommandError> {
         for member in cluster.members() {
             let log = File::open(&member.log_file).and_then(|mut log| log.seek(SeekFrom::End(0)).map(|_| log));
@@ -107,7 +116,7 @@ impl Faults {
     }
 
     /// The next fault of a call that a member has logged.
-    pub fn next_logged(&mut self) -> Option<String> {
+    pub fn next_logged_call_fault(&mut self) -> Option<String> {
         for id in 0..self.logs.len() {
             while let (log, line) = &mut self.logs[id]
                 && log.read_until(b'\n', line).is_ok()
@@ -124,17 +133,17 @@ impl Faults {
     }
 
     /// The kind and the command of a fault of members, if one is due.
-    pub fn next_due(&mut self, now: Time) -> Option<(&'static str, &'static str)> {
-        if now < self.next_at || self.member_faults.is_empty() {
+    pub fn due_member_fault(&mut self, now: Time) -> Option<(&'static str, &'static str)> {
+        if now < self.next_member_fault_at || self.member_faults.is_empty() {
             return None;
         }
-        self.schedule(now);
+        self.schedule_member_fault(now);
         let choice = self.random_below(self.member_faults.len() as u64);
         Some(self.member_faults[choice as usize])
     }
 
-    fn schedule(&mut self, now: Time) {
-        self.next_at = now + INTERVAL + Nanos(self.random_below(INTERVAL.0));
+    fn schedule_member_fault(&mut self, now: Time) {
+        self.next_member_fault_at = now + MEMBER_FAULT_INTERVAL + Nanos(self.random_below(MEMBER_FAULT_INTERVAL.0));
     }
 
     /// A random number below `limit`. SplitMix64 is implemented here, so that a seed keeps its meaning in later
@@ -151,7 +160,7 @@ impl Faults {
     }
 
     pub fn seed(&self) -> u64 {
-        self.plan.seed
+        self.call_fault_plan.seed
     }
 
     pub fn summary(&self, has_failed: bool) -> String {
@@ -168,11 +177,11 @@ impl Faults {
         if let Some(position) = arguments.iter().position(|argument| argument.starts_with("--faults"))
             && !self.has_own_seed
         {
-            arguments.insert(position + 1, format!("--seed {}", self.plan.seed));
+            arguments.insert(position + 1, format!("--seed {}", self.call_fault_plan.seed));
         }
         let hint = (has_failed && kinds.len() > 1)
             .then(|| format!("\nto find the cause, try --faults=KIND with each of these: {}", kinds.join(", ")));
-        let seed = self.plan.seed;
+        let seed = self.call_fault_plan.seed;
         let ios = quoted(&program());
         format!("faults (seed {seed}): {counts}\nagain:  {ios} {}{}", arguments.join(" "), hint.unwrap_or_default())
     }

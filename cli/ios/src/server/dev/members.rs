@@ -1,7 +1,7 @@
 //! Runs the member processes of `ios dev` and the links between them, and injects faults into both.
 
 use super::parser::{MemberFault, ProcessAction, Target};
-use crate::{exit::CommandError, process::output::notice, server::fault_variable};
+use crate::{exit::CommandError, process::output::print_notice, server::fault_variable};
 use iosdb_client::driver::send_request;
 use iosdb_core::{
     Nanos, Time,
@@ -57,7 +57,7 @@ pub struct Members {
     relay: Relay,
     outages: BTreeMap<u8, Outage>,
     /// Until when each link is cut.
-    cuts: BTreeMap<(u8, u8), Time>,
+    links_cut_until: BTreeMap<(u8, u8), Time>,
     /// The first member that has exited with an error, other than by an injected fault.
     pub first_failed: Option<u8>,
     pub clock: Clock,
@@ -72,7 +72,7 @@ impl Members {
         let cuts = BTreeMap::new();
         let first_failed = None;
         let clock = Clock::default();
-        let mut members = Self { cluster, options, peers, relay, outages, cuts, first_failed, clock };
+        let mut members = Self { cluster, options, peers, relay, outages, links_cut_until: cuts, first_failed, clock };
         members.cluster.ids().try_for_each(|id| members.spawn(id))?;
         Ok(members)
     }
@@ -104,21 +104,21 @@ impl Members {
             if let Some(status) = member.exit_status() {
                 let exit_description = describe_exit(status);
                 let log = member.log_file.display();
-                notice(format_args!("n{id} has stopped ({exit_description}); its log is {log}"));
+                print_notice(format_args!("n{id} has stopped ({exit_description}); its log is {log}"));
                 if status.code().is_some_and(|code| code != 0) {
-                    notice(format_args!("  {}", member.last_log_line()));
+                    print_notice(format_args!("  {}", member.last_log_line()));
                 }
-                notice(format_args!("to start it again:  ios dev fault restart n{id}"));
+                print_notice(format_args!("to start it again:  ios dev fault restart n{id}"));
                 self.first_failed = self.first_failed.or((!status.success()).then_some(id));
                 self.outages.insert(id, Outage { is_pause: false, target: Target::Member(id), until: Time::NEVER });
             } else if let Some(outage) = self.outages.get_mut(&id).filter(|outage| outage.until <= now) {
                 outage.until = Time::NEVER;
                 if let Err(error) = self.end_outage(id) {
-                    notice(format_args!("ios: {error}"));
+                    print_notice(format_args!("ios: {error}"));
                 }
             }
         }
-        for ((from, to), _) in self.cuts.extract_if(.., |_, until| *until <= now) {
+        for ((from, to), _) in self.links_cut_until.extract_if(.., |_, until| *until <= now) {
             self.relay.set(from, to, LinkConditions::default());
         }
     }
@@ -133,7 +133,7 @@ impl Members {
 
     /// Whether all members run and no link is cut.
     pub fn has_no_faults(&self) -> bool {
-        self.outages.is_empty() && self.cuts.is_empty()
+        self.outages.is_empty() && self.links_cut_until.is_empty()
     }
 
     pub fn running(&self) -> impl Iterator<Item = u8> {
@@ -142,7 +142,7 @@ impl Members {
 
     /// The leader that member `id` knows, if any. The outer `None` means that the member does not respond. This uses
     /// `Hello`, because unlike a status request it needs no login.
-    fn leader_of(&self, id: u8) -> Option<Option<u8>> {
+    fn leader_known_to(&self, id: u8) -> Option<Option<u8>> {
         match send_request(self.cluster.get(id).target(), &ClientRequest::new(1, Body::Hello), RESPONSE_TIMEOUT) {
             Ok(ClientResponse::Welcome { leader, .. }) => Some(leader.map(|leader| leader.0)),
             _ => None,
@@ -151,7 +151,7 @@ impl Members {
 
     /// The leader with the most followers, and whether all running members follow it.
     pub fn leader(&self) -> Option<(u8, bool)> {
-        let known_leaders = BTreeMap::from_iter(self.running().map(|id| (id, self.leader_of(id).flatten())));
+        let known_leaders = BTreeMap::from_iter(self.running().map(|id| (id, self.leader_known_to(id).flatten())));
         let leaders = known_leaders.iter().filter(|(id, leader)| **leader == Some(**id));
         let follower_counts =
             leaders.map(|(id, leader)| (known_leaders.values().filter(|followed| *followed == leader).count(), *id));
@@ -176,41 +176,50 @@ impl Members {
     }
 
     /// The members that `target` stands for. `rest` and `follower` exclude those in `taken`, which are already named.
-    fn resolve(&mut self, target: Target, taken: &BTreeSet<u8>) -> Result<Vec<u8>, String> {
+    fn resolve_target(&mut self, target: Target, assigned: &BTreeSet<u8>) -> Result<Vec<u8>, String> {
         let leader = match target {
             Target::Member(id) => return Ok(vec![id]),
-            Target::Others => return Ok(self.cluster.ids().filter(|id| !taken.contains(id)).collect()),
+            Target::Others => return Ok(self.cluster.ids().filter(|id| !assigned.contains(id)).collect()),
             _ => self.wait_for("no member leads; name one, such as n0", Self::leader)?.0,
         };
-        let follower = self.running().find(|id| *id != leader && !taken.contains(id));
+        let follower = self.running().find(|id| *id != leader && !assigned.contains(id));
         Ok(vec![if target == Target::Leader { leader } else { follower.ok_or("no further follower runs")? }])
     }
 
     /// Injects a fault. Returns once it has begun, with a description of what was done.
     pub fn inject(&mut self, fault: &MemberFault) -> Result<String, String> {
         self.advance();
-        let (description, length) = match *fault {
+        let (description, fault_duration) = match *fault {
             MemberFault::Heal => {
-                self.cuts.clear();
+                self.links_cut_until.clear();
                 self.relay.heal();
                 ("healed".to_owned(), None)
             }
-            MemberFault::Partition(ref groups, length) => (self.partition(groups, length)?, length),
-            MemberFault::Process(action @ (ProcessAction::Restart | ProcessAction::Resume), target, _) => {
-                (self.bring_back(action == ProcessAction::Resume, target)?, None)
+            MemberFault::Partition(ref groups, fault_duration) => {
+                (self.partition(groups, fault_duration)?, fault_duration)
             }
-            MemberFault::Process(action, target, length) => (self.take_down(action, target, length)?, length),
+            MemberFault::Process(action @ (ProcessAction::Restart | ProcessAction::Resume), target, _) => {
+                (self.resume_or_restart(action == ProcessAction::Resume, target)?, None)
+            }
+            MemberFault::Process(action, target, fault_duration) => {
+                (self.take_down(action, target, fault_duration)?, fault_duration)
+            }
         };
-        Ok(length.map_or(description.clone(), |length| format!("{description} for {length}")))
+        Ok(fault_duration.map_or(description.clone(), |fault_duration| format!("{description} for {fault_duration}")))
     }
 
-    fn end_of(&mut self, length: Option<Nanos>) -> Time {
-        length.map_or(Time::NEVER, |length| self.clock.now() + length)
+    fn fault_end_time(&mut self, fault_duration: Option<Nanos>) -> Time {
+        fault_duration.map_or(Time::NEVER, |fault_duration| self.clock.now() + fault_duration)
     }
 
-    fn take_down(&mut self, action: ProcessAction, target: Target, length: Option<Nanos>) -> Result<String, String> {
-        let mut ids = self.resolve(target, &BTreeSet::new())?;
-        let named = names(&ids);
+    fn take_down(
+        &mut self,
+        action: ProcessAction,
+        target: Target,
+        fault_duration: Option<Nanos>,
+    ) -> Result<String, String> {
+        let mut ids = self.resolve_target(target, &BTreeSet::new())?;
+        let named = member_names(&ids);
         ids.retain(|id| self.outages.get(id).is_none_or(|outage| outage.is_pause && action == ProcessAction::Crash));
         for &id in &ids {
             let member = self.cluster.get_mut(id);
@@ -219,20 +228,20 @@ impl Members {
                 ProcessAction::Stop => _ = member.stop(),
                 _ => member.signal(Signal::STOP).map_err(|error| error.to_string())?,
             }
-            let until = self.end_of(length);
+            let until = self.fault_end_time(fault_duration);
             self.outages.insert(id, Outage { is_pause: action == ProcessAction::Pause, target, until });
         }
         match action {
             _ if ids.is_empty() => Err(format!("{named}: down or paused already")),
-            ProcessAction::Crash => Ok(format!("{} crashed", names(&ids))),
-            ProcessAction::Stop => Ok(format!("{} stopped", names(&ids))),
-            _ => Ok(format!("{} paused", names(&ids))),
+            ProcessAction::Crash => Ok(format!("{} crashed", member_names(&ids))),
+            ProcessAction::Stop => Ok(format!("{} stopped", member_names(&ids))),
+            _ => Ok(format!("{} paused", member_names(&ids))),
         }
     }
 
     /// Resumes paused members if `is_pause` is set, and otherwise restarts stopped ones. A role such as `leader` means
     /// the member that was taken down under that name.
-    fn bring_back(&mut self, is_pause: bool, target: Target) -> Result<String, String> {
+    fn resume_or_restart(&mut self, is_pause: bool, target: Target) -> Result<String, String> {
         let outages = self.outages.iter().filter(|(_, outage)| outage.is_pause == is_pause);
         let candidates = Vec::from_iter(outages.map(|(id, _)| *id));
         let is_selected = |id: &u8| [Target::Others, Target::Member(*id), self.outages[id].target].contains(&target);
@@ -241,7 +250,7 @@ impl Members {
             let state = if is_pause { "paused" } else { "down" };
             return Err(match candidates.is_empty() {
                 true => format!("no member is {state}"),
-                false => format!("that member is not {state}. These are: {}", names(&candidates)),
+                false => format!("that member is not {state}. These are: {}", member_names(&candidates)),
             });
         }
         for &id in &ids {
@@ -252,26 +261,27 @@ impl Members {
             self.end_outage(id).map_err(|error| error.message)?;
         }
         for &id in &ids {
-            let has_settled =
-                |members: &Self| (members.outages.contains_key(&id) || members.leader_of(id).is_some()).then_some(());
+            let has_settled = |members: &Self| {
+                (members.outages.contains_key(&id) || members.leader_known_to(id).is_some()).then_some(())
+            };
             if self.wait_for("", has_settled).is_err() || self.outages.contains_key(&id) {
                 return Err(format!("n{id} does not answer: {}", self.cluster.get(id).last_log_line()));
             }
         }
-        Ok(format!("{} {}", names(&ids), if is_pause { "resumed" } else { "restarted" }))
+        Ok(format!("{} {}", member_names(&ids), if is_pause { "resumed" } else { "restarted" }))
     }
 
-    fn partition(&mut self, groups: &[Vec<Target>], length: Option<Nanos>) -> Result<String, String> {
+    fn partition(&mut self, groups: &[Vec<Target>], fault_duration: Option<Nanos>) -> Result<String, String> {
         let targets =
             groups.iter().enumerate().flat_map(|(side, group)| group.iter().map(move |target| (side, *target)));
         let mut targets = Vec::from_iter(targets);
         let mut sides = vec![Vec::new(); groups.len()];
         // Resolve `follower` after the named members and `rest` last, because both exclude the members already taken.
         targets.sort_by_key(|(_, target)| (*target == Target::Others, *target == Target::Follower));
-        let mut taken = BTreeSet::new();
+        let mut assigned = BTreeSet::new();
         for (side, target) in targets {
-            for id in self.resolve(target, &taken)? {
-                if !taken.insert(id) {
+            for id in self.resolve_target(target, &assigned)? {
+                if !assigned.insert(id) {
                     return Err(format!("n{id} is named twice"));
                 }
                 sides[side].push(id);
@@ -280,16 +290,16 @@ impl Members {
         if sides.iter().any(Vec::is_empty) {
             return Err("no member is left for `rest`".to_owned());
         }
-        let until = self.end_of(length);
+        let until = self.fault_end_time(fault_duration);
         for side in &sides {
-            for (&from, &to) in side.iter().flat_map(|from| taken.iter().map(move |to| (from, to))) {
+            for (&from, &to) in side.iter().flat_map(|from| assigned.iter().map(move |to| (from, to))) {
                 if !side.contains(&to) {
-                    self.cuts.entry((from, to)).and_modify(|end| *end = until.max(*end)).or_insert(until);
+                    self.links_cut_until.entry((from, to)).and_modify(|end| *end = until.max(*end)).or_insert(until);
                     self.relay.set(from, to, LinkConditions { delivery: Delivery::Drop, ..LinkConditions::default() });
                 }
             }
         }
-        Ok(format!("partitioned {}", Vec::from_iter(sides.iter().map(|side| names(side))).join(" | ")))
+        Ok(format!("partitioned {}", Vec::from_iter(sides.iter().map(|side| member_names(side))).join(" | ")))
     }
 
     /// Stops all members in an orderly way.
@@ -303,6 +313,6 @@ impl Members {
     }
 }
 
-fn names(ids: &[u8]) -> String {
+fn member_names(ids: &[u8]) -> String {
     Vec::from_iter(ids.iter().map(|id| format!("n{id}"))).join(" ")
 }

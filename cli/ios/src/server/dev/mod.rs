@@ -11,17 +11,17 @@ mod supervisor;
 mod parser;
 
 use crate::{
-    children::{GRACE_MAX, Launcher, Policy, program::own_path},
+    children::{GRACE_MAX, Launcher, TerminationPolicy, program::own_path},
     exit::{CommandError, Exit},
     options::Global,
     process::{
         nonblocking_output,
-        output::{line, notice},
+        output::{print_line, print_notice},
     },
     security::certificates::{self, Authority},
 };
 use clap::{Args, Subcommand};
-use control::Control;
+use control::ControlSocket;
 use faults::{FaultOptions, Faults};
 use iosdb_client::Tls;
 use iosdb_config::{
@@ -32,7 +32,7 @@ use iosdb_harness::{Addresses, LocalCluster, ReservedPorts, configuration};
 use iosdb_server::{DirectoryError, Owner};
 use members::{MemberOptions, Members};
 use rustix::process::Pid;
-use scratch::Scratch;
+use scratch::ScratchDirectory;
 use std::{
     ffi::OsString,
     fs,
@@ -97,7 +97,7 @@ pub enum DevAction {
         #[arg(required = true)]
         words: Vec<String>,
         /// The socket of `ios dev`. Needed only if several run
-        #[arg(long, value_name = "PATH", env = control::VARIABLE)]
+        #[arg(long, value_name = "PATH", env = control::SOCKET_VARIABLE)]
         socket: Option<PathBuf>,
     },
     /// Remove the directory of the parent process when that is killed
@@ -120,7 +120,7 @@ struct DevCluster {
 impl DevCluster {
     fn new(global: &Global, dev: &Dev) -> Result<Self, CommandError> {
         let (mut settings, member_count) = match &global.config {
-            Some(path) => ClusterFile::without_members(path)?,
+            Some(path) => ClusterFile::text_without_members(path)?,
             None if dev.is_throwaway() => (SMALL_SEGMENTS.to_owned(), 3),
             None => (String::new(), 3),
         };
@@ -175,7 +175,7 @@ impl DevCluster {
     fn fixed_addresses(&self) -> Vec<Addresses> {
         let nodes = usize::from(self.nodes);
         let etcd_ports: Vec<u16> = match self.has_default_ports() {
-            true => (iosdb_config::ETCD_PORT..).filter(is_free).take(nodes).collect(),
+            true => (iosdb_config::ETCD_PORT..).filter(is_port_free).take(nodes).collect(),
             false => (self.base_port + ETCD_PORT_OFFSET..).take(nodes).collect(),
         };
         let member = |(client, etcd)| {
@@ -189,14 +189,14 @@ impl DevCluster {
     /// Fails if another process uses one of the ports. The error suggests free ports, but only without `--data`,
     /// because a cluster with existing data cannot change its ports.
     fn check_ports(&self, has_data: bool) -> Result<(), CommandError> {
-        let Some(taken) = self.ports(self.base_port).find(|port| !is_free(port)) else { return Ok(()) };
+        let Some(taken) = self.ports(self.base_port).find(|port| !is_port_free(port)) else { return Ok(()) };
         let mut message = format!(
             "port {taken} of this machine is in use, perhaps by another `ios dev`. Stop that process; to find it: {}",
-            shell_commands::find_listener(taken)
+            shell_commands::find_listener_command(taken)
         );
         let max_base = u16::MAX - HTTP_PORT_OFFSET - u16::from(self.nodes);
         let mut other_bases = (self.base_port..max_base).step_by(100).skip(1);
-        if !has_data && let Some(other) = other_bases.find(|base| self.ports(*base).all(|port| is_free(&port))) {
+        if !has_data && let Some(other) = other_bases.find(|base| self.ports(*base).all(|port| is_port_free(&port))) {
             message += &format!(
                 ". Or use other ports: {} dev -n {} --base-port {other}",
                 shell_commands::program(),
@@ -207,23 +207,23 @@ impl DevCluster {
     }
 }
 
-fn is_free(port: &u16) -> bool {
+fn is_port_free(port: &u16) -> bool {
     TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()
 }
 
 pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
     match &dev.action {
-        Some(DevAction::Fault { words, socket }) => return control::send(socket.as_deref(), words),
+        Some(DevAction::Fault { words, socket }) => return control::send_fault_command(socket.as_deref(), words),
         Some(DevAction::Janitor) => return scratch::run_janitor(),
         None => {}
     }
     let cluster = DevCluster::new(global, dev)?;
     let faults = Faults::new(&dev.faults, cluster.nodes)?;
-    let policy = Policy { grace: GRACE_MAX, allows_daemons: false };
+    let policy = TerminationPolicy { grace: GRACE_MAX, allows_daemons: false };
     let launcher = (!dev.command.is_empty()).then(|| Launcher::new(global, &dev.command, policy)).transpose()?;
     let events = Events::new()?;
-    let data = dev.data.as_deref().map(create_data).transpose()?;
-    let scratch = Scratch::create()?;
+    let data = dev.data.as_deref().map(create_data_directory).transpose()?;
+    let scratch = ScratchDirectory::create()?;
     let root = data.as_ref().unwrap_or(&scratch.path);
     let mut run = Run { global, dev, cluster: &cluster, root, scratch: &scratch.path, members: None, faults };
     let code = run.supervise(launcher.as_ref(), &events);
@@ -236,11 +236,11 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
     }
 }
 
-fn create_data(data: &Path) -> Result<PathBuf, CommandError> {
+fn create_data_directory(data: &Path) -> Result<PathBuf, CommandError> {
     // Root must not run a cluster in another user's directory: the members get their data and settings by paths in it,
     // which its owner could redirect.
     if let Some(owner) = Owner::to_preserve_as_root(data) {
-        let command = shell_commands::as_user(owner, &shell_commands::own_command());
+        let command = shell_commands::command_as_user(owner, &shell_commands::own_command());
         let message = format!("directory {} belongs to {owner}. Run this as that user: {command}", data.display());
         return Err(CommandError::new(Exit::Usage, message));
     }
@@ -272,12 +272,12 @@ impl Run<'_> {
             let tls = Tls::with_certificate(ca, certificate, key);
             local.set_tls(Some(&tls.map_err(|error| CommandError::system("use a certificate", error))?));
         }
-        let control = &Control::listen(self.scratch, launcher.is_some())?;
+        let control = &ControlSocket::listen(self.scratch, launcher.is_some())?;
         let log = self.global.log.as_deref().unwrap_or("info").to_owned();
         let peers = self.cluster.addresses.iter().map(|member| member.peer).collect();
         let member_options = MemberOptions {
             log,
-            faults: self.faults.as_ref().and_then(Faults::variable),
+            faults: self.faults.as_ref().and_then(Faults::variable_value),
             shares_terminal: launcher.is_none(),
             has_stop_signal: events.has_stop_signal.clone(),
         };
@@ -286,15 +286,15 @@ impl Run<'_> {
         let mut supervisor = Supervisor { started_at: None, members, control, events, faults: self.faults.as_mut() };
         let local = &supervisor.members.cluster;
         let Some(launcher) = launcher else {
-            announce(self.cluster, local, self.dev.data.is_none(), client_files.as_ref())?;
-            return supervisor.run_alone();
+            print_cluster_info(self.cluster, local, self.dev.data.is_none(), client_files.as_ref())?;
+            return supervisor.run_until_signal();
         };
         let endpoints = OsString::from(local.endpoints().join(","));
         let mut variables = vec![
             ("IOS_ENDPOINTS", endpoints.clone()),
             ("ETCDCTL_ENDPOINTS", endpoints),
             ("IOS_CONFIG", config.into()),
-            (control::VARIABLE, control.path.clone().into()),
+            (control::SOCKET_VARIABLE, control.path.clone().into()),
         ];
         for names in [["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"], ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"]] {
             // An inherited variable is overridden even with an empty value, so that the command does not use the TLS
@@ -319,7 +319,7 @@ impl Run<'_> {
         let root = quoted(&self.root.display().to_string());
         let restart_hint = format!("to start the cluster again:  {} --data {root}", self.cluster.command);
         // The locks keep members from starting while their data is being deleted.
-        let outcome = match (&scratch::lock(self.scratch), first_failed.filter(|_| is_temporary)) {
+        let outcome = match (&scratch::lock_member_directories(self.scratch), first_failed.filter(|_| is_temporary)) {
             (Err(DirectoryError::Locked { path, .. }), _) => {
                 let member = path.file_name().unwrap_or_default().display();
                 Err(format!("{member} was restarted by hand and is still running, so the data is kept in {root}"))
@@ -332,10 +332,10 @@ impl Run<'_> {
                 .map_err(|error| format!("{} cannot be deleted: {error}", self.scratch.display())),
         };
         match outcome {
-            Err(reason) => notice(format_args!("stopped; {reason}")),
+            Err(reason) => print_notice(format_args!("stopped; {reason}")),
             Ok(()) if !has_started || !has_no_command => {}
-            Ok(()) if is_temporary => notice("stopped; the temporary data is removed"),
-            Ok(()) => notice(format_args!("stopped; {restart_hint}")),
+            Ok(()) if is_temporary => print_notice("stopped; the temporary data is removed"),
+            Ok(()) => print_notice(format_args!("stopped; {restart_hint}")),
         }
     }
 }
@@ -346,9 +346,9 @@ fn make_certificates(config: &Path) -> Result<[PathBuf; 3], CommandError> {
     let directory = config.with_file_name(certificates::DIRECTORY);
     let authority = if directory.exists() { Authority::open(&directory) } else { Authority::create(&directory) }?;
     for member in &ClusterFile::load(config)?.members {
-        authority.issue_member(member.id, &certificates::Hosts::of(member), certificates::DAYS)?;
+        authority.issue_member(member.id, &certificates::Hosts::of(member), certificates::DEFAULT_DAYS)?;
     }
-    authority.issue_user(certificates::FIRST_USER, certificates::DAYS)
+    authority.issue_user(certificates::FIRST_USER, certificates::DEFAULT_DAYS)
 }
 
 /// Writes `ios.toml`. If the file exists, the run resumes an earlier cluster, so the file must match `cluster`.
@@ -379,44 +379,46 @@ fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
 }
 
 /// Prints the addresses of the members, and the commands for using the cluster.
-fn announce(
+fn print_cluster_info(
     cluster: &DevCluster,
     members: &LocalCluster,
     is_temporary: bool,
     client_files: Option<&[PathBuf; 3]>,
 ) -> Result<(), CommandError> {
-    line(format_args!("cluster of {} in {}; press Ctrl-C to stop it", cluster.nodes, members.root().display()))?;
+    print_line(format_args!("cluster of {} in {}; press Ctrl-C to stop it", cluster.nodes, members.root().display()))?;
     for member in members.members() {
-        line(format_args!("  n{}  {}  pid {}", member.id, member.client, Pid::as_raw(member.pid())))?;
+        print_line(format_args!("  n{}  {}  pid {}", member.id, member.client, Pid::as_raw(member.pid())))?;
     }
-    line("ios, etcdctl and curl all work at each of these addresses")?;
+    print_line("ios, etcdctl and curl all work at each of these addresses")?;
     if is_temporary {
-        line(format_args!(
+        print_line(format_args!(
             "the data is temporary and removed at the end. To keep it:  {} --data DIR",
             cluster.command
         ))?;
     }
     if let Some(files) = client_files {
-        line(format_args!("before any ios command, run:  {}", certificates::export_command(files)))?;
+        print_line(format_args!("before any ios command, run:  {}", certificates::export_command(files)))?;
     }
     let config = quoted(&members.config().display().to_string());
     if let Some(other) = crate::options::system_config() {
         let other = other.display();
-        line(format_args!("commands use {other} by default, so first run:  export IOS_CONFIG={config}"))?;
+        print_line(format_args!("commands use {other} by default, so first run:  export IOS_CONFIG={config}"))?;
     }
-    line(format_args!("interactive client:  ios --config {config}"))?;
-    line(format_args!("state of the members:  ios status --config {config}"))?;
+    print_line(format_args!("interactive client:  ios --config {config}"))?;
+    print_line(format_args!("state of the members:  ios status --config {config}"))?;
     let paths = client_files.into_iter().flatten().map(|path| quoted(&path.display().to_string()));
     let names = ["CACERT", "CERT", "KEY"].into_iter();
     let variables: String = names.zip(paths).map(|(name, path)| format!(" ETCDCTL_{name}={path}")).collect();
     let endpoints = members.endpoints().join(",");
     if cluster.has_default_ports() && cluster.addresses[0].etcd.port() != iosdb_config::ETCD_PORT {
-        line(format_args!("port {} is in use, so clients of etcd need the next line", iosdb_config::ETCD_PORT))?;
+        print_line(format_args!("port {} is in use, so clients of etcd need the next line", iosdb_config::ETCD_PORT))?;
     }
-    line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}{variables}"))?;
+    print_line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}{variables}"))?;
     let scheme = if cluster.has_tls { "https" } else { "http" };
-    line(format_args!("web console:  {scheme}://127.0.0.1:{}/ui/", cluster.base_port))?;
-    line("faults, typed here or after `ios dev fault`:  crash leader for=2s, pause n1, partition leader | rest, heal")
+    print_line(format_args!("web console:  {scheme}://127.0.0.1:{}/ui/", cluster.base_port))?;
+    print_line(
+        "faults, typed here or after `ios dev fault`:  crash leader for=2s, pause n1, partition leader | rest, heal",
+    )
 }
 
 #[cfg(test)]

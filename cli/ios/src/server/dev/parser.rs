@@ -1,6 +1,6 @@
 //! Parses the fault commands of `ios dev`, which have the same syntax as the faults in the simulator's scenarios.
 
-use crate::options::duration;
+use crate::options::parse_positive_duration;
 use iosdb_core::Nanos;
 
 pub const EXAMPLES: &str =
@@ -38,12 +38,15 @@ impl MemberFault {
     pub fn parse(line: &str, nodes: u8) -> Result<Self, String> {
         let line = line.replace('|', " | ");
         let mut words = Vec::from_iter(line.split_whitespace());
-        let length = words.pop_if(|word| word.starts_with("for="));
-        let length =
-            length.map(|word| duration(&word[4..]).map_err(|reason| format!("{word}: {reason}"))).transpose()?;
+        let fault_duration = words.pop_if(|word| word.starts_with("for="));
+        let fault_duration = fault_duration
+            .map(|word| parse_positive_duration(&word[4..]).map_err(|reason| format!("{word}: {reason}")))
+            .transpose()?;
         let (name, members) = words.split_first().unwrap_or((&"", &[]));
         let action = match *name {
-            "restart" | "resume" | "heal" if length.is_some() => return Err(format!("`{name}` takes no `for=`")),
+            "restart" | "resume" | "heal" if fault_duration.is_some() => {
+                return Err(format!("`{name}` takes no `for=`"));
+            }
             "crash" => ProcessAction::Crash,
             "stop" => ProcessAction::Stop,
             "restart" => ProcessAction::Restart,
@@ -52,23 +55,23 @@ impl MemberFault {
             "heal" if members.is_empty() => return Ok(Self::Heal),
             "heal" => return Err("`heal` takes no member: it ends all partitions".to_owned()),
             "partition" => {
-                let group = |words: &[&str]| words.iter().map(|word| target(word, "rest", nodes)).collect();
+                let group = |words: &[&str]| words.iter().map(|word| parse_target(word, "rest", nodes)).collect();
                 let groups = members.split(|word| *word == "|").map(group).collect::<Result<Vec<Vec<_>>, _>>()?;
                 if groups.len() < 2 || groups.iter().any(Vec::is_empty) {
                     return Err("a partition needs two or more groups, as in: partition leader | rest".to_owned());
                 }
-                return Ok(Self::Partition(groups, length));
+                return Ok(Self::Partition(groups, fault_duration));
             }
             _ => return Err(format!("`{name}` is not a fault of members. The faults are, for example: {EXAMPLES}")),
         };
         match members {
-            [word] => Ok(Self::Process(action, target(word, "all", nodes)?, length)),
-            _ => Err(format!("`{name}` takes one of these: {}", choices("all", nodes))),
+            [word] => Ok(Self::Process(action, parse_target(word, "all", nodes)?, fault_duration)),
+            _ => Err(format!("`{name}` takes one of these: {}", target_choices("all", nodes))),
         }
     }
 }
 
-fn target(word: &str, others: &str, nodes: u8) -> Result<Target, String> {
+fn parse_target(word: &str, others: &str, nodes: u8) -> Result<Target, String> {
     match word {
         "leader" => Ok(Target::Leader),
         "follower" => Ok(Target::Follower),
@@ -76,11 +79,11 @@ fn target(word: &str, others: &str, nodes: u8) -> Result<Target, String> {
         _ => (0..nodes)
             .find(|id| word == format!("n{id}"))
             .map(Target::Member)
-            .ok_or_else(|| format!("`{word}` is not a member. Choose one of these: {}", choices(others, nodes))),
+            .ok_or_else(|| format!("`{word}` is not a member. Choose one of these: {}", target_choices(others, nodes))),
     }
 }
 
-fn choices(others: &str, nodes: u8) -> String {
+fn target_choices(others: &str, nodes: u8) -> String {
     Vec::from_iter((0..nodes).map(|id| format!("n{id}"))).join(", ") + ", leader, follower, " + others
 }
 

@@ -28,12 +28,12 @@ pub const NAME: &str = "ios-dev";
 const STOP_TIMEOUT: Nanos = Nanos::secs(25);
 
 /// The directory and its janitor. Dropping this value kills the janitor, and does not remove the directory.
-pub struct Scratch {
+pub struct ScratchDirectory {
     pub path: PathBuf,
     janitor: Child,
 }
 
-impl Scratch {
+impl ScratchDirectory {
     pub fn create() -> Result<Self, CommandError> {
         let mut janitor = child::command(own_path()?, Purpose::Helper);
         let path = temp_dir::create(&std::env::temp_dir(), NAME)?;
@@ -47,14 +47,14 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDirectory {
     fn drop(&mut self) {
         let _ = self.janitor.kill().and_then(|()| self.janitor.wait());
     }
 }
 
 /// Keeps all members from starting in `root`. Fails while one runs there.
-pub fn lock(root: &Path) -> Result<Vec<Option<MemberDirectory>>, DirectoryError> {
+pub fn lock_member_directories(root: &Path) -> Result<Vec<Option<MemberDirectory>>, DirectoryError> {
     (0..NodeId::LIMIT).map(|id| Directory::lock_for_removal(&root.join(format!("n{id}")))).collect()
 }
 
@@ -75,7 +75,7 @@ pub fn run_janitor() -> Result<Exit, CommandError> {
         if !root.exists() {
             return Ok(Exit::Ok);
         }
-        let _ = lock(root).map(|_locks| fs::remove_dir_all(root));
+        let _ = lock_member_directories(root).map(|_locks| fs::remove_dir_all(root));
     }
     Ok(Exit::Error)
 }

@@ -1,7 +1,7 @@
 //! The main loop of `ios dev`: waits until the cluster serves, runs the user's command, and injects faults meanwhile.
 
 use super::{
-    control::{self, Control, Request},
+    control::{self, ControlSocket, Request},
     faults::Faults,
     members::{Members, POLL_INTERVAL},
     parser::MemberFault,
@@ -10,7 +10,7 @@ use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, Launcher},
     exit::{CommandError, Exit},
     process::{
-        output::{line, notice},
+        output::{print_line, print_notice},
         signals,
     },
 };
@@ -47,7 +47,7 @@ impl Events {
         let has_stop_signal = Arc::<AtomicBool>::default();
         let forward = sender.clone();
         let flag = has_stop_signal.clone();
-        signals::handle(&signals::FORWARDED, move |signal| {
+        signals::spawn_handler(&signals::FORWARDED_SIGNALS, move |signal| {
             flag.fetch_or(is_stop(signal), Ordering::AcqRel);
             drop(forward.send(Event::Signal(signal)));
         })?;
@@ -61,7 +61,7 @@ fn is_stop(signal: i32) -> bool {
 
 pub struct Supervisor<'a> {
     pub members: &'a mut Members,
-    pub control: &'a Control,
+    pub control: &'a ControlSocket,
     pub events: &'a Events,
     pub faults: Option<&'a mut Faults>,
     /// When the cluster began to serve. The times of faults count from here.
@@ -70,12 +70,12 @@ pub struct Supervisor<'a> {
 
 impl Supervisor<'_> {
     /// Runs until a signal stops the cluster.
-    pub fn run_alone(&mut self) -> Result<i32, CommandError> {
-        let Ok(leader) = self.await_service(1, Time::NEVER)? else { return Ok(0) };
+    pub fn run_until_signal(&mut self) -> Result<i32, CommandError> {
+        let Ok(leader) = self.await_leader(1, Time::NEVER)? else { return Ok(0) };
         if let Some(faults) = &self.faults {
-            line(format_args!("calls or members fail on purpose, with seed {}", faults.seed()))?;
+            print_line(format_args!("calls or members fail on purpose, with seed {}", faults.seed()))?;
         }
-        line(format_args!("ready: n{leader} leads"))?;
+        print_line(format_args!("ready: n{leader} leads"))?;
         while !matches!(self.next_event(), Some(Event::Signal(signal)) if is_stop(signal)) {}
         self.print_summary(false);
         Ok(0)
@@ -84,7 +84,7 @@ impl Supervisor<'_> {
     /// Returns the exit code of the command.
     pub fn run_command(&mut self, launcher: &Launcher, variables: &[(&str, OsString)]) -> Result<i32, CommandError> {
         let deadline = self.members.clock.now() + START_TIMEOUT;
-        if let Err(signal) = self.await_service(self.members.cluster.ids().len(), deadline)? {
+        if let Err(signal) = self.await_leader(self.members.cluster.ids().len(), deadline)? {
             return Ok(128 + signal);
         }
         let sender = self.events.sender.clone();
@@ -99,7 +99,7 @@ impl Supervisor<'_> {
                     command.stop(GRACE_MAX);
                 }
                 Some(Event::Signal(signal)) => command.signal(signal),
-                Some(Event::Command(CommandEvent::Notice(text))) => notice(format_args!("ios: {text}")),
+                Some(Event::Command(CommandEvent::Notice(text))) => print_notice(format_args!("ios: {text}")),
                 Some(Event::Command(CommandEvent::Survivors(names))) => {
                     return Err(CommandError::new(Exit::StillRunning, format!("still running after SIGKILL: {names}")));
                 }
@@ -114,7 +114,7 @@ impl Supervisor<'_> {
 
     /// Returns the leader once all running members follow it, or the stop signal if one arrives first. Fails if fewer
     /// than `needed` members are left.
-    fn await_service(&mut self, needed: usize, deadline: Time) -> Result<Result<u8, i32>, CommandError> {
+    fn await_leader(&mut self, needed: usize, deadline: Time) -> Result<Result<u8, i32>, CommandError> {
         while self.members.clock.now() < deadline {
             match self.next_event() {
                 Some(Event::Signal(signal)) if is_stop(signal) => return Ok(Err(signal)),
@@ -141,9 +141,9 @@ impl Supervisor<'_> {
             return Some(event);
         }
         self.members.advance();
-        self.print_logged();
+        self.print_logged_faults();
         let now = self.elapsed();
-        if let Some((kind, line)) = self.faults.as_mut().and_then(|faults| faults.next_due(now))
+        if let Some((kind, line)) = self.faults.as_mut().and_then(|faults| faults.due_member_fault(now))
             // Skip this fault if another is in effect, because a typed one may have taken down the leader already.
             && self.members.has_no_faults()
             && self.inject(line).is_ok()
@@ -154,7 +154,7 @@ impl Supervisor<'_> {
             let result = self.inject(&line);
             match (sender, result) {
                 (Some(sender), result) => control::respond(sender, &result),
-                (None, Err(reason)) => notice(reason),
+                (None, Err(reason)) => print_notice(reason),
                 (None, Ok(_)) => {}
             }
         }
@@ -163,18 +163,18 @@ impl Supervisor<'_> {
 
     fn inject(&mut self, line: &str) -> Result<String, String> {
         let fault = MemberFault::parse(line, self.members.cluster.ids().end)?;
-        self.members.inject(&fault).inspect(|description| self.print(description))
+        self.members.inject(&fault).inspect(|description| self.print_fault(description))
     }
 
-    fn print_logged(&mut self) {
-        while let Some(fault) = self.faults.as_mut().and_then(|faults| faults.next_logged()) {
-            self.print(&fault);
+    fn print_logged_faults(&mut self) {
+        while let Some(fault) = self.faults.as_mut().and_then(|faults| faults.next_logged_call_fault()) {
+            self.print_fault(&fault);
         }
     }
 
     fn print_summary(&mut self, has_failed: bool) {
-        self.print_logged();
-        self.faults.iter().for_each(|faults| notice(faults.summary(has_failed)));
+        self.print_logged_faults();
+        self.faults.iter().for_each(|faults| print_notice(faults.summary(has_failed)));
     }
 
     fn elapsed(&mut self) -> Time {
@@ -182,8 +182,8 @@ impl Supervisor<'_> {
         Time::ZERO + now.since(self.started_at.unwrap_or(now))
     }
 
-    fn print(&mut self, fault: &str) {
+    fn print_fault(&mut self, fault: &str) {
         let millis = self.elapsed().0 / 1_000_000;
-        notice(format_args!("fault at {}.{:02}s: {fault}", millis / 1000, millis % 1000 / 10));
+        print_notice(format_args!("fault at {}.{:02}s: {fault}", millis / 1000, millis % 1000 / 10));
     }
 }

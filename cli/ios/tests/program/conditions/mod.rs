@@ -7,9 +7,9 @@ use crate::{
     fixture::{
         Cluster, assert_success, connect, eventually,
         http::{get, send_request},
-        pages::{alert_of, read},
+        pages::{alert_name, read_repository_file},
     },
-    inspect::find,
+    inspect::find_text_in_files,
 };
 use rustix::{io::Errno, process::Signal};
 use serde_json::{Value, json};
@@ -26,15 +26,15 @@ const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records
 /// The text that the runbook quotes for a condition. It must appear in the log and in the diagnostic of `ios doctor`.
 /// The text is empty if the condition is only a warning.
 fn runbook_text(name: &str) -> String {
-    let runbook = read("docs/operations/runbook.md");
+    let runbook = read_repository_file("docs/operations/runbook.md");
     let row = runbook.lines().find(|line| line.starts_with(&format!("| [{name}]("))).expect(name);
-    assert!(row.ends_with(&format!("`{}` |", alert_of(name))), "{row}");
+    assert!(row.ends_with(&format!("`{}` |", alert_name(name))), "{row}");
     let text = row.split(" | ").nth(3).and_then(|cell| cell.split('"').nth(1));
-    assert!(text.is_none() || row.contains(&format!("`{}`", metric_of(name))) || name == "member-down", "{row}");
+    assert!(text.is_none() || row.contains(&format!("`{}`", metric_name(name))) || name == "member-down", "{row}");
     text.unwrap_or_default().to_owned()
 }
 
-fn metric_of(name: &str) -> String {
+fn metric_name(name: &str) -> String {
     format!("ios_condition{{name=\"{name}\"}}")
 }
 
@@ -45,7 +45,7 @@ fn metrics(cluster: &Cluster, id: u8) -> String {
 }
 
 fn await_metric(cluster: &Cluster, id: u8, name: &str, value: u8) {
-    let sample = format!("{} {value}\n", metric_of(name));
+    let sample = format!("{} {value}\n", metric_name(name));
     eventually(&format!("{name} is {value}"), || metrics(cluster, id).contains(&sample));
 }
 
@@ -80,7 +80,7 @@ pub fn assert_reported(cluster: &Cluster, id: u8, name: &str) {
 }
 
 /// The status codes of `/readyz` and `/health`, and whether `ios health` succeeds.
-fn health(cluster: &Cluster, id: u8) -> (u16, u16, bool) {
+fn health_results(cluster: &Cluster, id: u8) -> (u16, u16, bool) {
     let status = |path| get(cluster.http_address(id), path).0;
     let output = cluster.command(&["health", "--timeout", "2s"]).output().unwrap();
     (status("/readyz"), status("/health"), output.status.success())
@@ -88,11 +88,11 @@ fn health(cluster: &Cluster, id: u8) -> (u16, u16, bool) {
 
 pub fn assert_not_ready(cluster: &Cluster, id: u8, name: &str) {
     assert_reported(cluster, id, name);
-    assert_eq!(health(cluster, id), (503, 503, false));
+    assert_eq!(health_results(cluster, id), (503, 503, false));
 }
 
 /// Waits until the metric and the log both show that the condition has cleared.
-fn assert_clears(cluster: &Cluster, id: u8, name: &str) {
+fn assert_condition_clears(cluster: &Cluster, id: u8, name: &str) {
     await_metric(cluster, id, name, 0);
     let reports_end = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains("has ended");
     eventually(&format!("the end of {name} is logged"), || cluster.log(id).lines().any(reports_end));
@@ -114,7 +114,7 @@ fn faulty_disk_cluster(members: u8, settings: &str) -> Cluster {
 }
 
 /// Writes the fault file, which all members read. `faulty_disk.c` describes its format.
-fn set_fault(cluster: &Cluster, fault: &str) {
+fn set_disk_fault(cluster: &Cluster, fault: &str) {
     fs::write(cluster.root.path().join("fault"), fault).unwrap();
 }
 
@@ -124,7 +124,7 @@ fn try_put(cluster: &Cluster, key: &str, value: &str) -> bool {
 
 fn etcd_request(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
     let line = format!("POST /v3/{path}");
-    serde_json::from_slice(&send_request(cluster.http_address(id), &line, "", request.to_string().as_bytes()).2)
+    serde_json::from_slice(&send_request(cluster.http_address(id), &line, "", request.to_string().as_bytes()).body)
         .unwrap()
 }
 
@@ -137,11 +137,11 @@ fn unwritable_disk_is_reported() {
         ("disk-permission-denied", Errno::ACCESS),
         ("out-of-resources", Errno::NOMEM),
     ] {
-        set_fault(&cluster, &format!("/n0 {} 0", error.raw_os_error()));
+        set_disk_fault(&cluster, &format!("/n0 {} 0", error.raw_os_error()));
         assert!(!try_put(&cluster, "a", "1"));
         assert_not_ready(&cluster, 0, name);
-        set_fault(&cluster, "");
-        assert_clears(&cluster, 0, name);
+        set_disk_fault(&cluster, "");
+        assert_condition_clears(&cluster, 0, name);
     }
     // The removal is retried, because after a failed write the member reopens its event file, and may create that file
     // while the directory is being removed.
@@ -154,22 +154,22 @@ fn leader_with_a_stalled_disk_steps_down_and_forwards_requests() {
     let cluster = faulty_disk_cluster(3, "");
     let id = cluster.leader();
     // Only writes to the log hang, so the member's probe of its data directory does not detect the fault.
-    set_fault(&cluster, &format!("/n{id}/member/ios/log 0 -1"));
+    set_disk_fault(&cluster, &format!("/n{id}/member/ios/log 0 -1"));
     let put = json!({"key": "YQ=="});
     eventually("a forwarded write succeeds", || etcd_request(&cluster, id, "kv/put", &put)["header"].is_object());
     assert_not_ready(&cluster, id, "disk-stalled");
     let errors = etcd_request(&cluster, id, "maintenance/status", &json!({}))["errors"].to_string();
     assert!(errors.contains("cannot write to its disk"), "{errors}");
     assert!(etcd_request(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
-    set_fault(&cluster, "");
-    assert_clears(&cluster, id, "disk-stalled");
+    set_disk_fault(&cluster, "");
+    assert_condition_clears(&cluster, id, "disk-stalled");
 }
 
 #[test]
 fn an_idle_member_notices_after_ten_seconds_that_its_disk_hangs() {
     let cluster = faulty_disk_cluster(1, "");
     std::thread::sleep(Duration::from_millis(500));
-    set_fault(&cluster, "/n0 0 -1");
+    set_disk_fault(&cluster, "/n0 0 -1");
     let started_at = Instant::now();
     await_metric(&cluster, 0, "disk-stalled", 1);
     assert!(started_at.elapsed() > Duration::from_secs(5));
@@ -180,7 +180,7 @@ fn an_idle_member_notices_after_ten_seconds_that_its_disk_hangs() {
 fn stalled_commits_are_reported() {
     let cluster = faulty_disk_cluster(2, "");
     let id = cluster.leader();
-    set_fault(&cluster, &format!("/n{}/member/ios/log 0 -1", 1 - id));
+    set_disk_fault(&cluster, &format!("/n{}/member/ios/log 0 -1", 1 - id));
     // `etcdctl endpoint health` sends two requests: a read, and the alarm request below. Reads still work while commits
     // stall. So the alarm request must fail, or `etcdctl` would not report the stall.
     assert!(etcd_request(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
@@ -193,7 +193,7 @@ fn missing_members_are_reported() {
     cluster.start_member(0);
     assert_not_ready(&cluster, 0, "bootstrapping");
     cluster.start_member(1);
-    assert_clears(&cluster, 0, "bootstrapping");
+    assert_condition_clears(&cluster, 0, "bootstrapping");
     cluster.ios(&["put", "a", "a-value-to-be-found"]);
     cluster.ios(&["put", "b", "last"]);
     cluster.signal(1, Signal::TERM);
@@ -203,14 +203,14 @@ fn missing_members_are_reported() {
     assert_diagnostic(&cluster, 1, "member-down");
 
     cluster.kill(0);
-    let (file, offset) = find(&cluster.disk(1).join("log"), b"a-value-to-be-found");
+    let (file, offset) = find_text_in_files(&cluster.files_directory(1).join("log"), b"a-value-to-be-found");
     let mut bytes = fs::read(&file).unwrap();
     bytes[offset] ^= 1;
     fs::write(&file, bytes).unwrap();
     cluster.start_member(1);
     assert_not_ready(&cluster, 1, "repairing");
     cluster.start_member(0);
-    assert_clears(&cluster, 1, "repairing");
+    assert_condition_clears(&cluster, 1, "repairing");
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn learner_is_reported() {
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(2);
     fs::remove_dir_all(cluster.data(2)).unwrap();
-    cluster.start_new_disk(2, &[]);
+    cluster.start_with_empty_data(2, &[]);
     assert_not_ready(&cluster, 2, "learner");
     assert!(metrics(&cluster, 2).contains("ios_role{role=\"learner\"} 1"));
     (0..3).for_each(|id| cluster.kill(id));
@@ -262,23 +262,23 @@ fn member_waiting_for_a_snapshot_is_reported() {
     cluster.kill(id);
     let value = "v".repeat(100_000);
     (0..60).for_each(|_| drop(cluster.ios(&["put", "a", &value])));
-    set_fault(&cluster, &format!("/n{id}/member/ios/snap 0 -1"));
+    set_disk_fault(&cluster, &format!("/n{id}/member/ios/snap 0 -1"));
     start_on_faulty_disk(&mut cluster, id);
     assert_not_ready(&cluster, id, "behind");
-    set_fault(&cluster, "");
-    assert_clears(&cluster, id, "behind");
+    set_disk_fault(&cluster, "");
+    assert_condition_clears(&cluster, id, "behind");
 }
 
 #[test]
 fn full_log_is_reported_while_a_snapshot_stalls() {
     let cluster = faulty_disk_cluster(1, "[node]\nlength = 20\n");
-    set_fault(&cluster, "/n0/member/ios/snap 0 -1");
+    set_disk_fault(&cluster, "/n0/member/ios/snap 0 -1");
     eventually("a write is refused", || !try_put(&cluster, "a", "1"));
     assert_reported(&cluster, 0, "log-full");
     assert_eq!(get(cluster.http_address(0), "/health").0, 503);
     assert_reported(&cluster, 0, "overloaded");
-    set_fault(&cluster, "");
-    assert_clears(&cluster, 0, "log-full");
+    set_disk_fault(&cluster, "");
+    assert_condition_clears(&cluster, 0, "log-full");
 }
 
 #[test]
@@ -287,11 +287,11 @@ fn a_full_store_has_an_alarm_that_clears_itself() {
     let alarms = || etcd_request(&cluster, 0, "maintenance/alarm", &json!({}))["alarms"].clone();
     cluster.ios(&["put", "a", &"v".repeat(85_000)]);
     assert_reported(&cluster, 0, "quota-nearly-full");
-    assert_eq!((health(&cluster, 0), alarms()), ((200, 200, true), Value::Null));
+    assert_eq!((health_results(&cluster, 0), alarms()), ((200, 200, true), Value::Null));
     cluster.ios(&["put", "b", &"v".repeat(85_000)]);
     assert_reported(&cluster, 0, "quota-exceeded");
     // The member stays ready, because clients must reach it to delete keys.
-    assert_eq!(health(&cluster, 0), (200, 503, false));
+    assert_eq!(health_results(&cluster, 0), (200, 503, false));
     assert_eq!(get(cluster.http_address(0), "/health?exclude=NOSPACE").0, 200);
     assert_eq!(alarms(), json!([{"memberID": "1", "alarm": "NOSPACE"}]));
     let page = metrics(&cluster, 0);
@@ -300,7 +300,7 @@ fn a_full_store_has_an_alarm_that_clears_itself() {
     }
     assert_success(&cluster.command(&["lock", "cleanup"]).args(["--", "true"]).output().unwrap());
     cluster.ios(&["delete", "b"]);
-    assert_clears(&cluster, 0, "quota-exceeded");
+    assert_condition_clears(&cluster, 0, "quota-exceeded");
     assert_eq!(alarms(), Value::Null);
 }
 
@@ -391,7 +391,7 @@ fn unsuitable_certificate_is_reported() {
         parameters.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]
     });
     assert_reported(&cluster, 0, "certificate-invalid");
-    assert_eq!(health(&cluster, 0), (200, 503, false));
+    assert_eq!(health_results(&cluster, 0), (200, 503, false));
     let cluster = start_with_certificate(|parameters| {
         parameters.subject_alt_names = vec![rcgen::SanType::IpAddress([192, 0, 2, 1].into())]
     });
@@ -407,7 +407,7 @@ fn certificate_expiry_is_reported() {
     fs::write(cluster.root.path().join("own.key"), "garbage").unwrap();
     assert_reported(&cluster, 0, "certificate-rejected");
     assert_reported(&cluster, 0, "certificate-invalid");
-    assert_eq!(health(&cluster, 0), (200, 503, false));
+    assert_eq!(health_results(&cluster, 0), (200, 503, false));
 }
 
 #[test]

@@ -3,8 +3,8 @@
 
 use super::{CLIENT_TLS, Hosts};
 use crate::fixture::{
-    IOS, Process, clean_environment, code_and_text, eventually,
-    http::{get, send_request},
+    IOS, Process, clean_environment, eventually, exit_code_and_output,
+    http::{HttpResponse, get, send_request},
 };
 use iosdb_core::Addresses;
 use rcgen::{
@@ -106,7 +106,7 @@ fn the_security_check_covers_learners() {
     let _voter = hosts.start(0, &[0], "");
     hosts.call(0, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"], "isLearner": true}}"#, hosts.peer_url(1)));
     let _learner = hosts.start(1, &[0, 1], "--initial-cluster-state existing");
-    let address = hosts.plain(1).to_string();
+    let address = hosts.plaintext_address(1).to_string();
     assert!(security_checks(&hosts, 2).iter().any(|check| check["why"].as_str().unwrap().contains(&address)));
 }
 
@@ -116,7 +116,7 @@ fn generated_certificates_encrypt_and_doctor_warns_that_they_do_not_authenticate
     let first = hosts.start(0, &[0], AUTO_TLS);
     hosts.call(0, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, hosts.peer_url(1)));
     let second = hosts.start(1, &[0, 1], &format!("{AUTO_TLS} --initial-cluster-state existing"));
-    eventually("the member votes", || get(hosts.plain(1), "/readyz").0 == 200);
+    eventually("the member votes", || get(hosts.plaintext_address(1), "/readyz").0 == 200);
     assert!(!hosts.responds_to_peers_in_plaintext(0));
     fs::copy(hosts.path("m0.etcd/fixtures/client/cert.pem"), hosts.path("pinned")).unwrap();
     drop(first);
@@ -127,10 +127,12 @@ fn generated_certificates_encrypt_and_doctor_warns_that_they_do_not_authenticate
     for (extra_flags, expected_text) in
         [("", "can act as a member"), ("", "an impostor"), ("--security", "needs no certificate")]
     {
-        eventually(expected_text, || code_and_text(&mut hosts.command(&doctor(extra_flags))).1.contains(expected_text));
+        eventually(expected_text, || {
+            exit_code_and_output(&mut hosts.command(&doctor(extra_flags))).1.contains(expected_text)
+        });
     }
     drop(second);
-    let (code, text) = code_and_text(&mut hosts.command("recover takeover m1.etcd"));
+    let (code, text) = exit_code_and_output(&mut hosts.command("recover takeover m1.etcd"));
     assert!(code != 0 && text.contains("n0") && !text.contains("TLS"), "{text}");
 }
 
@@ -152,7 +154,7 @@ fn without_a_peer_ca_a_dialed_member_needs_a_certificate_that_the_system_trusts(
     hosts.variables = &[("SSL_CERT_FILE", "ca")];
     let _members = start(&hosts);
     hosts.write(0);
-    assert!(get(hosts.plain(0), "/metrics").1.contains("ios_condition{name=\"tls-without-identity\"} 1"));
+    assert!(get(hosts.plaintext_address(0), "/metrics").1.contains("ios_condition{name=\"tls-without-identity\"} 1"));
 }
 
 #[test]
@@ -238,8 +240,10 @@ fn token_issued_in_place_of_a_jwt_expires_even_while_it_is_used() {
     let root = r#"{"name": "root", "password": "secret"}"#;
     let start = |ttl| hosts.start(0, &[], &format!("--auth-token jwt,priv-key=key,sign-method=ES256,ttl={ttl}"));
     let log_in = || hosts.call(0, "auth/authenticate", root)["token"].as_str().unwrap().to_owned();
-    let read =
-        |token: &str| send_request(hosts.plain(0), "POST /v3/kv/range", &format!("Authorization: {token}\r\n"), KEY).0;
+    let read = |token: &str| {
+        send_request(hosts.plaintext_address(0), "POST /v3/kv/range", &format!("Authorization: {token}\r\n"), KEY)
+            .status
+    };
     let member = start("1h");
     hosts.call(0, "auth/user/add", root);
     hosts.call(0, "auth/user/grant", r#"{"user": "root", "role": "root"}"#);
@@ -256,14 +260,14 @@ fn token_issued_in_place_of_a_jwt_expires_even_while_it_is_used() {
 fn http_flags_apply_and_one_port_serves_both_http_and_https() {
     let hosts = Hosts::new();
     let host = hosts.hosts[0];
-    let plain = hosts.plain(0);
+    let plain = hosts.plaintext_address(0);
     let rules = format!("--cors http://app.example --host-whitelist {host}");
     let member = hosts.start(0, &[], &format!("{rules} --listen-client-urls http://{plain},https://{plain}"));
     hosts.write(0);
-    assert_eq!(code_and_text(&mut hosts.command(&format!("put a 1 --endpoints {plain} {CLIENT_TLS}"))).0, 0);
+    assert_eq!(exit_code_and_output(&mut hosts.command(&format!("put a 1 --endpoints {plain} {CLIENT_TLS}"))).0, 0);
     assert_eq!(get(plain, "/keys/a").0, 421);
     let request_from_origin = |method: &str, origin: &str| {
-        let (status, head, _) =
+        let HttpResponse { status, head, .. } =
             send_request(plain, &format!("{method} /v3/kv/range"), &format!("Origin: {origin}\r\n"), KEY);
         (status, head.to_lowercase().contains(&format!("access-control-allow-origin: {origin}")))
     };
@@ -273,7 +277,7 @@ fn http_flags_apply_and_one_port_serves_both_http_and_https() {
     let _member = hosts.start(0, &[], "--enable-grpc-gateway=false");
     eventually("the member is ready", || get(plain, "/readyz").0 == 200);
     let lines = ["POST /v3/kv/range", "PUT /keys/a", "POST /request"];
-    assert_eq!(lines.map(|line| send_request(plain, line, "", KEY).0), [404; 3]);
+    assert_eq!(lines.map(|line| send_request(plain, line, "", KEY).status), [404; 3]);
     assert_eq!(hosts.put(0, CLIENT_TLS).0, 0);
 }
 
@@ -284,14 +288,14 @@ fn a_wal_in_its_own_directory_counts_as_the_data_of_etcd() {
     hosts.write(0);
     drop(member);
     fs::create_dir(hosts.path("wal")).and_then(|()| fs::write(hosts.path("wal/0.wal"), "")).unwrap();
-    let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d --wal-dir wal"));
+    let (code, text) = exit_code_and_output(&mut hosts.command("etcd --data-dir d --wal-dir wal"));
     assert!(code == 2 && text.contains("holds the data of etcd") && !hosts.path("d").exists(), "{text}");
 }
 
 #[test]
 fn a_background_job_logs_to_its_file_and_stops_at_sigint() {
     let hosts = Hosts::new();
-    let clients = format!("http://{}", hosts.plain(0));
+    let clients = format!("http://{}", hosts.plaintext_address(0));
     let mut shell = Command::new("sh");
     let flags =
         format!("--listen-client-urls {clients} --advertise-client-urls {clients} {}", hosts.plain_peer_flags(0));

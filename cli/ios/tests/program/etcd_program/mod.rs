@@ -5,8 +5,8 @@ mod flags;
 use crate::fixture::{
     IOS, Process, TIMEOUT,
     certificates::write_certificates,
-    clean_environment, code_and_text, eventually,
-    http::{get, send_request, serves_no_data},
+    clean_environment, eventually, exit_code_and_output,
+    http::{HttpResponse, get, send_request, serves_no_data},
     unique_loopback_address,
 };
 use crate::takeover::quoted_command;
@@ -26,10 +26,10 @@ use std::{
 
 const CLIENT_TLS: &str = "--cacert ca --cert cert --cert-key key";
 const STARTING_LOG_TEXT: &str = "\"starting\"";
-const READY: &str = "ready to serve client requests";
+const READY_LOG_TEXT: &str = "ready to serve client requests";
 
 /// Three hosts on which a test starts members. They share one certificate for both clients and peers. Each member also
-/// serves clients without TLS, at [`Hosts::plain`].
+/// serves clients without TLS, at [`Hosts::plaintext_address`].
 struct Hosts {
     root: tempfile::TempDir,
     hosts: [Ipv4Addr; 3],
@@ -60,7 +60,7 @@ impl Hosts {
     }
 
     /// The address at which a member serves clients without TLS.
-    fn plain(&self, member: usize) -> SocketAddr {
+    fn plaintext_address(&self, member: usize) -> SocketAddr {
         (self.hosts[member], 7300).into()
     }
 
@@ -95,37 +95,37 @@ impl Hosts {
     }
 
     /// How often [`Hosts::write`] has taken effect in the cluster of `member`.
-    fn writes(&self, member: usize) -> u64 {
+    fn write_count(&self, member: usize) -> u64 {
         let reply = self.call(member, "kv/range", r#"{"key": "YQ=="}"#);
         reply["kvs"][0]["version"].as_str().map_or(0, |version| version.parse().unwrap())
     }
 
     fn await_quarantine(&self, member: usize) {
         self.await_log(member, "recover resume");
-        assert_eq!(["/livez", "/readyz"].map(|path| get(self.plain(member), path).0), [200, 503]);
-        assert!(serves_no_data(self.plain(member)));
+        assert_eq!(["/livez", "/readyz"].map(|path| get(self.plaintext_address(member), path).0), [200, 503]);
+        assert!(serves_no_data(self.plaintext_address(member)));
     }
 
     /// Adds `member` as a voter by a request to `existing_member`, starts it, and waits until it is ready.
-    fn add(&self, existing_member: usize, member: usize) -> Process {
+    fn add_voter(&self, existing_member: usize, member: usize) -> Process {
         self.call(existing_member, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, self.peer_url(member)));
         let process = self.start(member, &[existing_member, member], "--initial-cluster-state existing");
-        eventually("the member votes", || get(self.plain(member), "/readyz").0 == 200);
+        eventually("the member votes", || get(self.plaintext_address(member), "/readyz").0 == 200);
         process
     }
 
     /// Repeats a call until it succeeds.
     fn call(&self, member: usize, path: &str, body: &str) -> serde_json::Value {
-        let mut reply = Default::default();
+        let mut reply = HttpResponse::default();
         eventually(path, || {
-            reply = send_request(self.plain(member), &format!("POST /v3/{path}"), "", body.as_bytes());
-            reply.0 == 200
+            reply = send_request(self.plaintext_address(member), &format!("POST /v3/{path}"), "", body.as_bytes());
+            reply.status == 200
         });
-        serde_json::from_slice(&reply.2).unwrap()
+        serde_json::from_slice(&reply.body).unwrap()
     }
 
     fn put(&self, member: usize, options: &str) -> (i32, String) {
-        code_and_text(
+        exit_code_and_output(
             &mut self.command(&format!("put a 1 --timeout 20s --endpoints {}:7200 {options}", self.hosts[member])),
         )
     }
@@ -152,7 +152,7 @@ fn each_url_has_its_own_scheme() {
 
     assert_eq!([CLIENT_TLS, "--cacert ca", ""].map(|options| hosts.put(0, options).0 == 0), [true, false, false]);
     assert_eq!(
-        [get(hosts.plain(0), "/keys/a").0, get(metrics, "/keys/a").0, get(metrics, "/livez").0],
+        [get(hosts.plaintext_address(0), "/keys/a").0, get(metrics, "/keys/a").0, get(metrics, "/livez").0],
         [200, 403, 200]
     );
     let mut socket = UnixStream::connect(hosts.path("m0.sock")).unwrap();
@@ -168,7 +168,7 @@ fn roles_and_zones_survive_a_restart_with_etcd_flags() {
     let start = || [0, 1, 2].map(|member| hosts.start(member, &[0, 1, 2], ""));
     let ios = |line: &str| {
         let options = format!("--timeout 20s --endpoints {}:7200 {CLIENT_TLS}", hosts.hosts[0]);
-        let (code, text) = code_and_text(&mut hosts.command(&format!("{line} {options}")));
+        let (code, text) = exit_code_and_output(&mut hosts.command(&format!("{line} {options}")));
         assert_eq!(code, 0, "{line}: {text}");
         text
     };
@@ -192,8 +192,8 @@ fn member_reports_readiness_only_once_it_serves_requests() {
     systemd.set_nonblocking(true).unwrap();
     let is_systemd_notified = || systemd.recv(&mut [0; 7]).is_ok();
     let assert_serves_once_ready = |member| {
-        hosts.await_log(member, READY);
-        assert_eq!(get(hosts.plain(member), "/health").0, 200);
+        hosts.await_log(member, READY_LOG_TEXT);
+        assert_eq!(get(hosts.plaintext_address(member), "/health").0, 200);
         eventually("systemd is told", is_systemd_notified);
     };
     // The second iteration restarts both members. The long timeout keeps a busy machine from causing an election.
@@ -201,9 +201,9 @@ fn member_reports_readiness_only_once_it_serves_requests() {
         let start = |member| hosts.start(member, &[0, 1], "--election-timeout 3000");
         let _first = start(0);
         eventually("the member answers", || {
-            send_request(hosts.plain(0), "POST /v3/maintenance/status", "", b"{}").0 == 200
+            send_request(hosts.plaintext_address(0), "POST /v3/maintenance/status", "", b"{}").status == 200
         });
-        assert!(!hosts.log(0).contains(READY) && !is_systemd_notified());
+        assert!(!hosts.log(0).contains(READY_LOG_TEXT) && !is_systemd_notified());
         let _second = start(1);
         (0..2).for_each(assert_serves_once_ready);
     }
@@ -218,9 +218,10 @@ fn a_new_voter_is_ready_once_it_votes_and_a_learner_once_it_has_caught_up() {
         let add_request = format!(r#"{{"peerURLs": ["{}"], "isLearner": {is_learner}}}"#, hosts.peer_url(member));
         hosts.call(0, "cluster/member/add", &add_request);
         let process = hosts.start(member, &[0, member], "--initial-cluster-state existing");
-        hosts.await_log(member, READY);
+        hosts.await_log(member, READY_LOG_TEXT);
         let read = format!(r#"{{"key": "YQ==", "serializable": {is_learner}}}"#);
-        let (status, _, body) = send_request(hosts.plain(member), "POST /v3/kv/range", "", read.as_bytes());
+        let HttpResponse { status, body, .. } =
+            send_request(hosts.plaintext_address(member), "POST /v3/kv/range", "", read.as_bytes());
         assert!(status == 200 && String::from_utf8_lossy(&body).contains("kvs"), "{status}");
         process
     });
@@ -236,10 +237,10 @@ fn a_certificate_is_a_user_only_with_client_cert_auth() {
     }
     hosts.call(0, "auth/enable", "{}");
     assert_eq!(hosts.put(0, CLIENT_TLS).0, 0);
-    assert_eq!(["/metrics", "/overview"].map(|path| get(hosts.plain(0), path).0), [200, 401]);
+    assert_eq!(["/metrics", "/overview"].map(|path| get(hosts.plaintext_address(0), path).0), [200, 401]);
     drop(member);
     let _member = hosts.start(0, &[], "");
-    eventually("the member is ready", || get(hosts.plain(0), "/readyz").0 == 200);
+    eventually("the member is ready", || get(hosts.plaintext_address(0), "/readyz").0 == 200);
     let (code, text) = hosts.put(0, CLIENT_TLS);
     assert!(code != 0 && text.contains("--user"), "{text}");
 }
@@ -305,7 +306,7 @@ fn the_data_of_etcd_is_not_taken_for_an_empty_directory() {
     let hosts = Hosts::new();
     fs::create_dir_all(hosts.path("d/member/wal")).unwrap();
     fs::write(hosts.path("d/member/wal/0.wal"), "").unwrap();
-    let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d"));
+    let (code, text) = exit_code_and_output(&mut hosts.command("etcd --data-dir d"));
     assert!(code == 2 && text.contains("ios restore"), "{text}");
     assert_eq!(fs::read_dir(hosts.path("d/member")).unwrap().count(), 1);
 }
@@ -316,7 +317,7 @@ fn a_restored_state_is_rejected_with_the_flags_of_a_joiner() {
     fs::create_dir_all(hosts.path("d/member"))
         .and_then(|()| fs::write(hosts.path("d/member/restored.backup"), ""))
         .unwrap();
-    let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d --initial-cluster-state existing"));
+    let (code, text) = exit_code_and_output(&mut hosts.command("etcd --data-dir d --initial-cluster-state existing"));
     assert!(code == 2 && text.contains("--initial-cluster-state=new"), "{text}");
 }
 
@@ -326,7 +327,7 @@ fn certificate_verification_flags_are_rejected_without_tls() {
     let peer_flags = peer_flags.map(|flag| format!("peer-{flag} --listen-peer-urls http://0.0.0.0:2380"));
     let client_flags = ["client-cert-auth", "client-crl-file a", "client-cert-allowed-hostname a"].map(String::from);
     for flag in peer_flags.into_iter().chain(client_flags) {
-        let (code, text) = code_and_text(&mut Hosts::new().command(&format!("etcd --{flag}")));
+        let (code, text) = exit_code_and_output(&mut Hosts::new().command(&format!("etcd --{flag}")));
         assert!(code == 2 && text.contains("would check nobody"), "{text}");
     }
 }
@@ -344,7 +345,8 @@ fn peer_url_can_change_to_https_only_after_a_restart_with_tls() {
     });
     hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
     let update = format!(r#"{{"ID": 1, "peerURLs": ["{}"]}}"#, hosts.peer_url(0));
-    let rejection = send_request(hosts.plain(0), "POST /v3/cluster/member/update", "", update.as_bytes()).2;
+    let rejection =
+        send_request(hosts.plaintext_address(0), "POST /v3/cluster/member/update", "", update.as_bytes()).body;
     assert!(String::from_utf8_lossy(&rejection).contains("without TLS"));
     drop(plaintext_members);
     let _members = [0, 1].map(|member| hosts.start(member, &[], ""));
@@ -383,14 +385,14 @@ fn a_member_with_its_name_in_its_certificate_moves_and_then_updates_its_own_url(
     eventually("m0 lists the new URL", || {
         hosts.call(0, "cluster/member/list", "{}")["members"][1]["peerURLs"][0] == hosts.peer_url(1)
     });
-    assert!(hosts.writes(1) > 0);
+    assert!(hosts.write_count(1) > 0);
 }
 
 #[test]
 fn a_member_that_conflicts_with_an_existing_cluster_resumes_or_joins() {
     let hosts = Hosts::new();
     let first = hosts.start(0, &[0], "");
-    let _others = [1, 2].map(|member| hosts.add(0, member));
+    let _others = [1, 2].map(|member| hosts.add_voter(0, member));
     hosts.write(0);
     drop(first);
     let start_empty = |flags| {
@@ -399,15 +401,15 @@ fn a_member_that_conflicts_with_an_existing_cluster_resumes_or_joins() {
     };
     let unrelated = start_empty("--initial-cluster-token other");
     hosts.await_log(0, "belongs to a cluster with the token");
-    assert_eq!([0, 1].map(|member| hosts.writes(member)), [0, 1]);
+    assert_eq!([0, 1].map(|member| hosts.write_count(member)), [0, 1]);
     drop(unrelated);
 
     let resumed = start_empty("");
     hosts.await_quarantine(0);
     assert!(hosts.log(0).contains("its writes up to revision 2") && !hosts.log(0).contains("taking requests"));
     let resume = quoted_command(&hosts.log(0), "recover resume").split_once(' ').unwrap().1.to_owned();
-    assert_eq!(code_and_text(&mut hosts.command(&resume)).0, 0);
-    assert_eq!([0, 1].map(|member| hosts.writes(member)), [0, 1]);
+    assert_eq!(exit_code_and_output(&mut hosts.command(&resume)).0, 0);
+    assert_eq!([0, 1].map(|member| hosts.write_count(member)), [0, 1]);
     drop(resumed);
 
     let quarantined_member = start_empty("");
@@ -421,15 +423,15 @@ fn a_member_that_conflicts_with_an_existing_cluster_resumes_or_joins() {
     let add = format!("member add m0 --peer-urls={}", hosts.peer_url(0));
     assert!(quoted_command(&hosts.log(0), "member remove").ends_with("member remove 1"));
     assert!(quoted_command(&hosts.log(0), "member add").ends_with(&add));
-    let _joined = hosts.add(1, 0);
-    assert_eq!(hosts.writes(0), 1);
+    let _joined = hosts.add_voter(1, 0);
+    assert_eq!(hosts.write_count(0), 1);
 }
 
 #[test]
 fn new_cluster_yields_to_an_older_one_only_with_the_same_member_name_and_on_its_first_day() {
     let hosts = Hosts::new();
     let first = hosts.start(0, &[0], "");
-    let second = hosts.add(0, 1);
+    let second = hosts.add_voter(0, 1);
     drop(first);
     drop(second);
     for (name, is_old) in [("m0", false), ("other", false), ("m0", true)] {
@@ -474,12 +476,12 @@ fn force_new_cluster_takes_effect_once_and_is_rejected_if_all_members_have_it() 
     hosts.await_log(2, STARTING_LOG_TEXT);
     drop(process);
     let survivor = start(2, force);
-    assert!(size(2) == 1 && hosts.writes(2) >= 6);
+    assert!(size(2) == 1 && hosts.write_count(2) >= 6);
     let process = start(0, "");
     hosts.await_quarantine(0);
     drop(process);
     fs::remove_dir_all(hosts.path("m0.etcd/member")).unwrap();
-    drop(hosts.add(2, 0));
+    drop(hosts.add_voter(2, 0));
     drop(survivor);
 
     // The operator has left the flag in place, and the peer is down. The flag must not take effect a second time.
@@ -499,7 +501,7 @@ fn a_grown_cluster_with_tls_repairs_the_snapshot_that_had_its_addresses() {
         ("IOS_NODE_SNAPSHOT_INTERVAL", "20"),
     ];
     let mut first = hosts.start(0, &[0], "");
-    let _others = [1, 2].map(|member| hosts.add(0, member));
+    let _others = [1, 2].map(|member| hosts.add_voter(0, member));
     (0..100).for_each(|_| hosts.write(0));
     first.stop(Signal::TERM);
     let disk = hosts.path("m0.etcd/member/ios");
@@ -518,8 +520,8 @@ fn a_grown_cluster_with_tls_repairs_the_snapshot_that_had_its_addresses() {
     }
     assert!(corrupted_snapshots > 0, "no snapshot contains the addresses");
     let _first = hosts.start(0, &[0], "");
-    assert!(hosts.writes(0) >= 100);
-    eventually("the member is repaired", || get(hosts.plain(0), "/readyz").0 == 200);
+    assert!(hosts.write_count(0) >= 100);
+    eventually("the member is repaired", || get(hosts.plaintext_address(0), "/readyz").0 == 200);
 }
 
 #[test]
@@ -531,8 +533,10 @@ fn member_directory_can_be_swapped_and_other_files_are_untouched() {
     other_files.iter().for_each(|name| fs::write(path(name), name).unwrap());
     let first = hosts.start(0, &[0], "");
     hosts.write(0);
-    for line in [&format!("backup saved --endpoints {}", hosts.plain(0)), "restore saved --data new --for-etcd"] {
-        assert_eq!(code_and_text(&mut hosts.command(line)).0, 0);
+    for line in
+        [&format!("backup saved --endpoints {}", hosts.plaintext_address(0)), "restore saved --data new --for-etcd"]
+    {
+        assert_eq!(exit_code_and_output(&mut hosts.command(line)).0, 0);
     }
     hosts.write(0);
     drop(first);
@@ -541,7 +545,7 @@ fn member_directory_can_be_swapped_and_other_files_are_untouched() {
             .and_then(|()| fs::rename(path(replacement), path("member")))
             .unwrap();
         let _member = hosts.start(0, &[0], "");
-        assert_eq!(hosts.writes(0), writes);
+        assert_eq!(hosts.write_count(0), writes);
     }
     assert_eq!(other_files.map(|name| fs::read_to_string(path(name)).unwrap()), other_files);
 }
@@ -552,12 +556,12 @@ fn high_limits_are_lowered_and_a_login_sets_the_lifetime_of_tokens() {
     let root = r#"{"name": "root", "password": "secret"}"#;
     let _member = hosts.start(0, &[], "--auth-token-ttl 7 --max-request-bytes=33554432 --max-txn-ops=32768");
     assert_eq!(hosts.call(0, "kv/range", r#"{"key": "YQ=="}"#).get("kvs"), None);
-    assert_eq!(send_request(hosts.plain(0), "PUT /keys/a", "", &vec![0; 3 << 20]).0 / 100, 2);
+    assert_eq!(send_request(hosts.plaintext_address(0), "PUT /keys/a", "", &vec![0; 3 << 20]).status / 100, 2);
     assert!(hosts.log(0).contains("--max-txn-ops: lowered to 10000"));
     hosts.call(0, "auth/user/add", root);
     hosts.call(0, "auth/user/grant", r#"{"user": "root", "role": "root"}"#);
     hosts.call(0, "auth/enable", "{}");
     hosts.call(0, "auth/authenticate", root);
-    let mut show = hosts.command(&format!("auth token-ttl --user root --endpoints {}", hosts.plain(0)));
-    assert_eq!(code_and_text(show.env("IOS_PASSWORD", "secret")), (0, "7s\n".into()));
+    let mut show = hosts.command(&format!("auth token-ttl --user root --endpoints {}", hosts.plaintext_address(0)));
+    assert_eq!(exit_code_and_output(show.env("IOS_PASSWORD", "secret")), (0, "7s\n".into()));
 }

@@ -1,11 +1,11 @@
 //! TLS between members: authentication, admission and removal of peers.
 
 use super::{
-    Protocol, assert_closed, enable_tls, frame, is_served_in_plaintext, issue_certificate, peer, run, start_secure,
-    try_protocol,
+    Protocol, assert_closed, enable_tls, frame, is_served_in_plaintext, issue_certificate, peer_protocol, run_script,
+    start_secure, try_protocol,
 };
 use crate::fixture::{
-    Cluster, TIMEOUT, code_and_text, connect, eventually,
+    Cluster, TIMEOUT, connect, eventually, exit_code_and_output,
     members::{members_with_role, voters},
 };
 use iosdb_core::message::{Body, ClientRequest};
@@ -21,14 +21,14 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
     let mut cluster = start_secure(3, "");
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(2);
-    run(&cluster, "ios tls init --config ios.toml --dir tls/other");
+    run_script(&cluster, "ios tls init --config ios.toml --dir tls/other");
     issue_certificate(&cluster, "peer-ca", "good", 2, |_| ());
     issue_certificate(&cluster, "peer-ca", "expired", 2, |params| params.not_after = date_time_ymd(2020, 1, 1));
     issue_certificate(&cluster, "ca", "client-with-the-host", 2, |_| ());
     let address = cluster.peer_address(0);
-    let link = |id, files| try_protocol(&cluster, address, &peer(id), files);
+    let link = |id, files| try_protocol(&cluster, address, &peer_protocol(id), files);
     assert!(link(2, Some("good")).is_some() && link(2, Some("n2/peer")).is_some());
-    assert!(link(2, None).is_none() && !is_served_in_plaintext(address, &peer(2)));
+    assert!(link(2, None).is_none() && !is_served_in_plaintext(address, &peer_protocol(2)));
     for invalid_certificate in
         ["other/n2/peer", "n1/peer", "expired", "users/root", "n2/member", "client-with-the-host"]
     {
@@ -37,7 +37,7 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
     assert!(link(7, Some("n2/peer")).is_none(), "a member's certificate must not work for another id");
     let request = frame(&ClientRequest::new(0, Body::Members));
     assert!(!is_served_in_plaintext(address, &Protocol("ios", request)));
-    let (code, text) = code_and_text(&mut cluster.command(&["get", "a", "--endpoints", &address.to_string()]));
+    let (code, text) = exit_code_and_output(&mut cluster.command(&["get", "a", "--endpoints", &address.to_string()]));
     assert!(code == 6 && text.contains("no TLS connection"), "{text}");
 
     issue_certificate(&cluster, "peer-ca", "short-lived", 2, |params| {
@@ -47,7 +47,7 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
     for (files, shell_command) in [("short-lived", ":"), ("n2/peer", "ios tls revoke n2")] {
         let mut stream = link(2, Some(files)).unwrap();
         let started = Instant::now();
-        run(&cluster, shell_command);
+        run_script(&cluster, shell_command);
         // The member keeps repeating its `Hello` message, so reads return data for as long as the link is up.
         while std::io::Read::read(&mut stream, &mut [0; 4096]).is_ok_and(|length| length > 0) {
             assert!(started.elapsed() < TIMEOUT, "the link with {files} is still up");
@@ -62,7 +62,7 @@ fn dialer_rejects_a_certificate_for_the_wrong_host() {
     enable_tls(&mut cluster);
     // n0 presents the certificate of n1. n1 listens on a port that n0 does not know, so only n1 can dial. The rejection
     // must therefore come from the dialer's check.
-    run(&cluster, "cp tls/n1/peer.* tls/n0/");
+    run_script(&cluster, "cp tls/n1/peer.* tls/n0/");
     cluster.start_member(0);
     cluster.start_member_with_setup(1, &format!("export IOS_LISTEN_PEER={}:7101", cluster.addresses[1]));
     let rejection = format!("its certificate is not valid for {}, the host of n0", cluster.addresses[0]);
@@ -75,8 +75,8 @@ fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_
     let mut cluster = start_secure(3, "");
     cluster.ios(&["put", "a", "1"]);
     let new_member = cluster.add_machine();
-    run(&cluster, "ios tls renew 3 --config ios.toml");
-    cluster.start_new_disk(new_member, &[]);
+    run_script(&cluster, "ios tls renew 3 --config ios.toml");
+    cluster.start_with_empty_data(new_member, &[]);
     eventually("all members refuse the new member", || (0..3).all(|id| cluster.log(id).contains("n3 is not a member")));
     eventually("the new member logs why it waits", || cluster.log(new_member).contains("ios member reserve"));
     eventually("the new member answers, but has applied nothing", || {
@@ -89,8 +89,9 @@ fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_
 
     cluster.ios(&["member", "remove", "2"]);
     assert_eq!(cluster.wait(2), Some(0), "n2 learns of its removal");
-    let is_rejected =
-        |cluster: &Cluster, id| try_protocol(cluster, cluster.peer_address(id), &peer(2), Some("n2/peer")).is_none();
+    let is_rejected = |cluster: &Cluster, id| {
+        try_protocol(cluster, cluster.peer_address(id), &peer_protocol(2), Some("n2/peer")).is_none()
+    };
     eventually("the removed member is refused", || [0, 1, 3].into_iter().all(|id| is_rejected(&cluster, id)));
 
     // The configuration file still lists n2, but a restart must not readmit n2.
@@ -101,7 +102,7 @@ fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_
 
     cluster.kill(1);
     fs::remove_dir_all(cluster.data(1)).unwrap();
-    cluster.start_new_disk(1, &["--replace"]);
+    cluster.start_with_empty_data(1, &["--replace"]);
     eventually("the new disk votes", || cluster.log(1).contains("is a voter now"));
     assert_eq!((voters(&cluster), cluster.ios(&["get", "a"])), (vec![0, 1, 3], "1\n".to_owned()));
 }
@@ -113,12 +114,12 @@ fn shared_ca_for_peers_and_clients_requires_peer_names() {
     for (name, id) in [("m0", 0), ("m1", 1), ("client", 1)] {
         issue_certificate(&cluster, "ca", name, id, |_| ());
     }
-    run(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
+    run_script(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
     cluster.start_member(0);
     assert!(cluster.wait(0) == Some(2) && cluster.log(0).contains("peer_names = ["));
     cluster.edit_config(|text| text + "peer_names = ['m0', 'm1']\n");
     cluster.start_member(0);
-    let is_served = |files| try_protocol(&cluster, cluster.peer_address(0), &peer(1), Some(files)).is_some();
+    let is_served = |files| try_protocol(&cluster, cluster.peer_address(0), &peer_protocol(1), Some(files)).is_some();
     assert!(is_served("m1") && !is_served("client"));
 }
 

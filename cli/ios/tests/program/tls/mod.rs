@@ -25,10 +25,10 @@ use std::{
     thread,
 };
 
-const ROOT_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
+const ROOT_TLS_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
 
 /// Runs shell commands in the directory of a cluster. The commands can call `ios`.
-fn run(cluster: &Cluster, script: &str) {
+fn run_script(cluster: &Cluster, script: &str) {
     let mut shell = Command::new("sh");
     clean_environment(&mut shell);
     shell.args(["-ec", &format!("ios() {{ '{IOS}' \"$@\"; }}\n{script}")]).current_dir(cluster.root.path());
@@ -37,8 +37,8 @@ fn run(cluster: &Cluster, script: &str) {
 
 /// Makes certificates for a cluster that has not started yet, and configures every port to require TLS.
 fn enable_tls(cluster: &mut Cluster) {
-    run(cluster, "ios tls init --config ios.toml >> ios.toml");
-    cluster.use_tls(ROOT_FILES);
+    run_script(cluster, "ios tls init --config ios.toml >> ios.toml");
+    cluster.use_tls(ROOT_TLS_FILES);
 }
 
 fn start_secure(members: u8, settings: &str) -> Cluster {
@@ -51,10 +51,10 @@ fn start_secure(members: u8, settings: &str) -> Cluster {
 
 /// Runs commands like [`run`], with the certificate of `root`. Every password prompt receives the password `marker`.
 fn run_as_root(cluster: &Cluster, script: &str) {
-    let [ca, certificate, key] = ROOT_FILES;
+    let [ca, certificate, key] = ROOT_TLS_FILES;
     let variables =
         format!("IOS_CONFIG=ios.toml IOS_TIMEOUT=20s IOS_CACERT={ca} IOS_CERT={certificate} IOS_CERT_KEY={key}");
-    run(cluster, &format!("export {variables}; ios() {{ echo marker | '{IOS}' \"$@\"; }}; {script}"));
+    run_script(cluster, &format!("export {variables}; ios() {{ echo marker | '{IOS}' \"$@\"; }}; {script}"));
 }
 
 /// Writes `NAME.crt` and `NAME.key` into the directory `tls`. The certificate is issued by the authority `ca` for the
@@ -89,7 +89,7 @@ struct Protocol(&'static str, Vec<u8>);
 impl Protocol {
     /// Sends the opening message, and returns the first byte of the response. In the peer protocol, a `Handshake`
     /// message is exchanged first.
-    fn open(&self, stream: &mut (impl Read + Write)) -> std::io::Result<u8> {
+    fn send_opening_message(&self, stream: &mut (impl Read + Write)) -> std::io::Result<u8> {
         if self.0 == "ios-peer" {
             stream.write_all(&frame(&PeerMessage::ClusterQuery(Box::new(ClusterQueryMessage::Handshake(
                 Box::default(),
@@ -102,23 +102,23 @@ impl Protocol {
 }
 
 /// The protocol between members, for a peer that claims this id.
-fn peer(id: u8) -> Protocol {
+fn peer_protocol(id: u8) -> Protocol {
     let hello = Hello {
-        levels: (1, 1),
+        feature_levels: (1, 1),
         node: NodeId(id),
-        nonce: DataDirectoryId(1),
+        directory_id: DataDirectoryId(1),
         incarnation: Incarnation(1),
         bootstrapped: None,
-        complete: false,
-        genesis: 0,
-        answer: true,
+        is_bootstrap_complete: false,
+        genesis_hash: 0,
+        wants_reply: true,
         capacity: None,
         lineage: Default::default(),
-        recovered: iosdb_core::RecoveredVotes::NONE,
+        recovered_votes: iosdb_core::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
-        program: None,
+        binary: None,
     };
     Protocol("ios-peer", frame(&PeerMessage::Hello(Box::new(hello))))
 }
@@ -144,7 +144,7 @@ fn try_protocol_on(
     let client_files = files.map(|stem| (path(format!("{stem}.crt")), path(format!("{stem}.key"))));
     let config = client_config(&ca, client_files.as_ref().map(|(a, b)| (&**a, &**b)), protocol.0.as_bytes()).unwrap();
     let mut stream = StreamOwned::new(handshake(config.into(), &address.to_string()).unwrap(), socket);
-    let response = protocol.open(&mut stream);
+    let response = protocol.send_opening_message(&mut stream);
     assert!(
         !response.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock),
         "no response, yet still open"
@@ -156,7 +156,7 @@ fn try_protocol_on(
 /// as a response.
 fn is_served_in_plaintext(address: SocketAddr, protocol: &Protocol) -> bool {
     // 0x15 is the content type of a TLS alert record.
-    protocol.open(&mut connect(address)).is_ok_and(|first| first != 0x15)
+    protocol.send_opening_message(&mut connect(address)).is_ok_and(|first| first != 0x15)
 }
 
 /// Reads until the member closes the connection. Panics if the connection stays open and silent.
@@ -167,7 +167,7 @@ fn assert_closed(mut stream: impl Read, description: &str) {
 
 /// Forwards all connections from one address to another, until the process exits. Returns a growing record of the
 /// forwarded bytes, with one buffer for each direction of each connection.
-fn relay(from: SocketAddr, to: SocketAddr) -> Arc<Mutex<Vec<Vec<u8>>>> {
+fn start_capturing_relay(from: SocketAddr, to: SocketAddr) -> Arc<Mutex<Vec<Vec<u8>>>> {
     let listener = TcpListener::bind(from).unwrap();
     let capture = Arc::new(Mutex::new(Vec::<Vec<u8>>::new()));
     let copy = |capture: Arc<Mutex<Vec<Vec<u8>>>>, mut source: TcpStream, mut sink: TcpStream| {

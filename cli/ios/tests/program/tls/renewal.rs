@@ -1,8 +1,8 @@
 //! Certificate expiry: the warnings before it, the errors after it, and what a renewal preserves.
 
-use super::{enable_tls, issue_certificate, run};
-use crate::fixture::{Cluster, code_and_text, eventually};
-use iosdb_net::tls::Description;
+use super::{enable_tls, issue_certificate, run_script};
+use crate::fixture::{Cluster, eventually, exit_code_and_output};
+use iosdb_net::tls::PemEntry;
 use rcgen::{CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use serde_json::Value;
 use std::{
@@ -12,7 +12,7 @@ use std::{
 
 fn ios(cluster: &Cluster, line: &str) -> String {
     let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
-    code_and_text(command.env("IOS_TIMEOUT", "15s").current_dir(cluster.root.path())).1
+    exit_code_and_output(command.env("IOS_TIMEOUT", "15s").current_dir(cluster.root.path())).1
 }
 
 fn assert_prints(cluster: &Cluster, line: &str, parts: &[&str]) {
@@ -20,20 +20,20 @@ fn assert_prints(cluster: &Cluster, line: &str, parts: &[&str]) {
     assert!(parts.iter().all(|part| text.contains(part)), "{line}: {text}");
 }
 
-fn describe(cluster: &Cluster, file: &str) -> Description {
-    Description::read(&cluster.root.path().join(file)).unwrap().remove(0)
+fn read_certificate(cluster: &Cluster, file: &str) -> PemEntry {
+    PemEntry::read(&cluster.root.path().join(file)).unwrap().remove(0)
 }
 
 #[test]
 fn renewals_and_new_cas_keep_users_hosts_and_lifetimes_and_skip_revoked_certificates() {
     let mut cluster = Cluster::prepare(3, "");
-    run(&cluster, "ios tls init --config ios.toml --host lb,old --domain a.b; ios tls issue ada --days 9");
-    run(&cluster, "ios tls issue gone; ios tls revoke gone; ios tls revoke n2; rm -r tls/users tls/n?");
+    run_script(&cluster, "ios tls init --config ios.toml --host lb,old --domain a.b; ios tls issue ada --days 9");
+    run_script(&cluster, "ios tls issue gone; ios tls revoke gone; ios tls revoke n2; rm -r tls/users tls/n?");
     cluster.add_machine();
-    run(&cluster, "ios tls renew --config ios.toml --drop-host old; ios tls init --dir new --like tls");
+    run_script(&cluster, "ios tls renew --config ios.toml --drop-host old; ios tls init --dir new --like tls");
     for directory in ["tls", "new"] {
-        run(&cluster, &format!("cd {directory}; test ! -e n2; test ! -e users/gone.crt"));
-        let file = |name: &str| describe(&cluster, &format!("{directory}/{name}.crt"));
+        run_script(&cluster, &format!("cd {directory}; test ! -e n2; test ! -e users/gone.crt"));
+        let file = |name: &str| read_certificate(&cluster, &format!("{directory}/{name}.crt"));
         assert_eq!(file("users/ada").expiry.lifetime() / (24 * 3600), 9);
         for id in [0, 3] {
             let hosts = [&cluster.addresses[id].to_string(), "*.a.b", "lb", "old"].map(String::from);
@@ -45,8 +45,8 @@ fn renewals_and_new_cas_keep_users_hosts_and_lifetimes_and_skip_revoked_certific
     let rows: Vec<Value> = serde_json::from_str(&ios(&cluster, "tls list -ojson")).unwrap();
     let revoked = rows.iter().filter(|row| row["state"] == "revoked").map(|row| row["name"].as_str().unwrap());
     assert_eq!(Vec::from_iter(revoked), ["n2", "n2", "gone"]);
-    run(&cluster, "chmod 640 tls/n0/peer.key; ios tls renew n0; test $(stat -c %a tls/n0/peer.key) = 640");
-    run(&cluster, "rm -r tls/authority; ios tls list | grep 'ada .* valid'");
+    run_script(&cluster, "chmod 640 tls/n0/peer.key; ios tls renew n0; test $(stat -c %a tls/n0/peer.key) = 640");
+    run_script(&cluster, "rm -r tls/authority; ios tls list | grep 'ada .* valid'");
 }
 
 /// Makes the client CA, its revocation list and the certificate of `root` expire tomorrow.
@@ -55,7 +55,7 @@ fn make_expire_tomorrow(cluster: &Cluster) {
     let expiry = (SystemTime::now() + Duration::from_secs(24 * 3600)).into();
     let key = KeyPair::from_pem(&fs::read_to_string(tls.join("authority/ca.key")).unwrap()).unwrap();
     let mut ca = CertificateParams::default();
-    ca.distinguished_name.push(DnType::CommonName, describe(cluster, "tls/trust/ca.crt").expiry.name);
+    ca.distinguished_name.push(DnType::CommonName, read_certificate(cluster, "tls/trust/ca.crt").expiry.name);
     ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     ca.not_after = expiry;
     fs::write(tls.join("trust/ca.crt"), ca.self_signed(&key).unwrap().pem()).unwrap();
@@ -72,7 +72,7 @@ fn make_expire_tomorrow(cluster: &Cluster) {
         params.not_after = expiry;
         params.subject_alt_names = Vec::new();
     });
-    run(cluster, "mv tls/root.* tls/users");
+    run_script(cluster, "mv tls/root.* tls/users");
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn expiring_client_certificates_cas_and_revocation_lists_cause_warnings_until_re
     let parts =
         ["7200: the certificate of the authority", "; the revocation list", "; the certificate of the user root"];
     assert_prints(&cluster, "doctor", &parts);
-    run(&cluster, "ios tls renew");
+    run_script(&cluster, "ios tls renew");
     eventually("the warnings end", || !ios(&cluster, "doctor").contains("expires"));
     assert_eq!(ios(&cluster, "get a"), "1\n");
 }
@@ -95,7 +95,7 @@ fn expiring_client_certificates_cas_and_revocation_lists_cause_warnings_until_re
 fn an_expired_member_recovers_without_a_restart_and_each_rejection_has_its_own_hint() {
     let mut cluster = Cluster::prepare(1, "");
     enable_tls(&mut cluster);
-    run(&cluster, "ios tls issue gone; ios tls revoke gone");
+    run_script(&cluster, "ios tls issue gone; ios tls revoke gone");
     for name in ["n0/member", "expired"] {
         issue_certificate(&cluster, "ca", name, 0, |params| params.not_after = date_time_ymd(2020, 1, 1));
     }
@@ -103,7 +103,7 @@ fn an_expired_member_recovers_without_a_restart_and_each_rejection_has_its_own_h
     eventually("it answers", || {
         ios(&cluster, "get a").contains("expired at 2020-01-01T00:00:00Z\nrun `ios tls renew`")
     });
-    run(&cluster, "ios tls renew");
+    run_script(&cluster, "ios tls renew");
     eventually("it serves", || ios(&cluster, "put a 1").contains("OK"));
     for (stem, parts) in [
         ("expired", ["which has expired", "ios tls renew USER"]),
@@ -118,37 +118,40 @@ fn an_expired_member_recovers_without_a_restart_and_each_rejection_has_its_own_h
 #[test]
 fn a_renewal_touches_nothing_outside_its_directory() {
     let cluster = Cluster::prepare(1, "");
-    run(&cluster, "ios tls init --config ios.toml; echo precious > victim; mkdir outside");
-    run(&cluster, "ln -s ../../victim tls/n0/member.crt.new; ln victim tls/n0/peer.key.new; ios tls renew");
-    run(&cluster, "rm -r tls/n0; ln -s ../outside tls/n0");
+    run_script(&cluster, "ios tls init --config ios.toml; echo precious > victim; mkdir outside");
+    run_script(&cluster, "ln -s ../../victim tls/n0/member.crt.new; ln victim tls/n0/peer.key.new; ios tls renew");
+    run_script(&cluster, "rm -r tls/n0; ln -s ../outside tls/n0");
     assert_prints(&cluster, "tls renew", &["n0 is a symbolic link"]);
-    run(&cluster, "rm tls/n0; sed 's, root$, ../../outside/x,' tls/authority/issued > i; mv i tls/authority/issued");
+    run_script(
+        &cluster,
+        "rm tls/n0; sed 's, root$, ../../outside/x,' tls/authority/issued > i; mv i tls/authority/issued",
+    );
     assert_prints(&cluster, "tls renew", &["invalid filename"]);
-    run(&cluster, "ln -sf ../../victim tls/authority/issued");
+    run_script(&cluster, "ln -sf ../../victim tls/authority/issued");
     assert_prints(&cluster, "tls issue ada", &["issued is a symbolic link"]);
-    run(&cluster, "grep -x precious victim; rmdir outside");
+    run_script(&cluster, "grep -x precious victim; rmdir outside");
 }
 
 #[test]
 fn interrupted_commands_are_listed_and_a_renewal_completes_them() {
     let cluster = Cluster::prepare(1, "");
-    run(&cluster, "ios tls init --config ios.toml; ios tls issue bob; cp -r tls old; ios tls revoke bob");
+    run_script(&cluster, "ios tls init --config ios.toml; ios tls issue bob; cp -r tls old; ios tls revoke bob");
     for interrupt_command in ["cp old/trust/revoked.crl tls/trust", "rm tls/trust/revoked.crl"] {
-        run(&cluster, interrupt_command);
+        run_script(&cluster, interrupt_command);
         assert_prints(&cluster, "tls list", &["revocation unfinished", "may still work"]);
-        run(&cluster, "ios tls renew; ios tls list | grep 'bob .* revoked'");
+        run_script(&cluster, "ios tls renew; ios tls list | grep 'bob .* revoked'");
     }
-    run(&cluster, "cp old/authority/revoked tls/authority; ios tls renew; ios tls list | grep 'bob .* revoked'");
-    run(&cluster, "cp old/n0/member.crt tls/n0");
+    run_script(&cluster, "cp old/authority/revoked tls/authority; ios tls renew; ios tls list | grep 'bob .* revoked'");
+    run_script(&cluster, "cp old/n0/member.crt tls/n0");
     assert_prints(&cluster, "tls list", &["key does not fit", "ios tls renew"]);
-    run(&cluster, "ios tls renew");
+    run_script(&cluster, "ios tls renew");
     assert!(!ios(&cluster, "tls list").contains("ios tls renew"));
 }
 
 #[test]
 fn numeric_name_refers_to_a_user_if_one_exists_and_otherwise_to_a_member() {
     let cluster = Cluster::prepare(3, "");
-    run(&cluster, "ios tls init --config ios.toml; ios tls issue 1");
+    run_script(&cluster, "ios tls init --config ios.toml; ios tls issue 1");
     for (name, expected_text) in [("1", "users/1.crt"), ("n1", "member n1"), ("2", "member n2")] {
         assert_prints(&cluster, &format!("tls renew {name}"), &[expected_text]);
     }

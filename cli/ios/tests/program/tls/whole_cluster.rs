@@ -1,12 +1,12 @@
 //! A whole cluster with TLS: all commands and clients, captured network traffic, and changes to the TLS setup under
 //! load.
 
-use super::{ROOT_FILES, enable_tls, relay, run, run_as_root, start_secure};
+use super::{ROOT_TLS_FILES, enable_tls, run_as_root, run_script, start_capturing_relay, start_secure};
 use crate::fixture::{
-    Cluster, TIMEOUT, assert_success, code_and_text,
+    Cluster, TIMEOUT, assert_success,
     dev::Dev,
     doctor::{SLOW_ELECTIONS, run_with_json_output},
-    eventually, eventually_within,
+    eventually, eventually_within, exit_code_and_output,
 };
 use iosdb_client::{
     ClientOptions, Store, Tls, asynchronous,
@@ -34,7 +34,7 @@ fn commands_and_rust_clients_keep_tls_when_redirected_to_the_leader() {
     store.put("a", "1").unwrap();
     let store = asynchronous::Store::with_tls([&follower], TIMEOUT, ClientOptions::default(), cluster.tls()).unwrap();
     assert_eq!(tokio::runtime::Runtime::new().unwrap().block_on(store.increment("a", 1)).unwrap(), 2);
-    let [ca, certificate, key] = ROOT_FILES;
+    let [ca, certificate, key] = ROOT_TLS_FILES;
     let options = format!("--endpoints {follower} --timeout 15s --cacert {ca} --cert {certificate} --cert-key {key}");
     for command in [
         "get a",
@@ -53,15 +53,15 @@ fn commands_and_rust_clients_keep_tls_when_redirected_to_the_leader() {
         "lock x -- true",
         "bench run --clients 2 --seconds 1 --warm-up 0",
     ] {
-        run(&cluster, &format!("ios {options} {command}"));
+        run_script(&cluster, &format!("ios {options} {command}"));
     }
     cluster.kill(0);
     cluster.leader();
-    let (code, text) = code_and_text(cluster.command(&["recover", "seal"]).arg(cluster.data(0)));
+    let (code, text) = exit_code_and_output(cluster.command(&["recover", "seal"]).arg(cluster.data(0)));
     assert!(code != 0 && text.contains("leads"), "`recover seal` sees that the cluster is running: {text}");
     let mut without_tls = cluster.command(&["recover", "seal"]);
     ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"].into_iter().for_each(|name| _ = without_tls.env_remove(name));
-    assert!(code_and_text(without_tls.arg(cluster.data(0))).1.contains("a quorum may still run"));
+    assert!(exit_code_and_output(without_tls.arg(cluster.data(0))).1.contains("a quorum may still run"));
 }
 
 #[test]
@@ -70,13 +70,13 @@ fn dev_prints_working_tls_environment_variables() {
     let export = dev.printed.lines().find_map(|line| line.strip_prefix("before any ios command, run:  ")).unwrap();
     let put = format!("{} put a 1 --timeout 15s --endpoints 127.0.0.1:{}", crate::fixture::IOS, dev.port);
     assert_success(&Command::new("sh").args(["-c", &format!("{export}; {put}")]).output().unwrap());
-    assert!(code_and_text(Command::new("sh").args(["-c", &put])).1.contains("it speaks only TLS"));
+    assert!(exit_code_and_output(Command::new("sh").args(["-c", &put])).1.contains("it speaks only TLS"));
     dev.stop();
 }
 
 /// Writes, reads and backs up a value while all traffic passes through relays that capture it. Returns whether the
 /// value appeared in `[peer traffic, client traffic]`.
-fn is_value_seen(has_tls: bool) -> [bool; 2] {
+fn is_value_visible_in_traffic(has_tls: bool) -> [bool; 2] {
     const VALUE: &str = "the-crown-jewels";
     let mut cluster = Cluster::prepare_with_config(3, |hosts| {
         let table = |(id, host)| {
@@ -88,7 +88,9 @@ fn is_value_seen(has_tls: bool) -> [bool; 2] {
         hosts.iter().enumerate().map(table).collect()
     });
     let captures = [7100, 7200].map(|port| {
-        Vec::from_iter(cluster.addresses.iter().map(|host| relay((*host, port + 1).into(), (*host, port).into())))
+        Vec::from_iter(
+            cluster.addresses.iter().map(|host| start_capturing_relay((*host, port + 1).into(), (*host, port).into())),
+        )
     });
     if has_tls {
         enable_tls(&mut cluster);
@@ -106,7 +108,7 @@ fn is_value_seen(has_tls: bool) -> [bool; 2] {
 
 #[test]
 fn tls_hides_values_from_a_traffic_capture() {
-    assert_eq!((is_value_seen(false), is_value_seen(true)), ([true; 2], [false; 2]));
+    assert_eq!((is_value_visible_in_traffic(false), is_value_visible_in_traffic(true)), ([true; 2], [false; 2]));
 }
 
 /// 256 clients that increment one key, each with its own session.
@@ -155,7 +157,7 @@ impl Load {
     }
 
     /// Waits until every client has completed a write that it began after this call.
-    fn advance(&self) {
+    fn await_progress(&self) {
         let target = self.done.load(Relaxed) + 2 * Self::CLIENTS as u64;
         let is_over = || self.done.load(Relaxed) >= target || self.thread.is_finished();
         eventually_within(2 * Self::WRITE_TIMEOUT, "all clients write", is_over);
@@ -164,7 +166,7 @@ impl Load {
 
     /// Stops the clients, and returns the number of completed writes.
     fn stop(self) -> u64 {
-        self.advance();
+        self.await_progress();
         self.stop.store(true, Relaxed);
         self.thread.join().unwrap();
         self.done.load(Relaxed)
@@ -177,7 +179,7 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
     let mut cluster = Cluster::start(3, "");
     let restart_with = |cluster: &mut Cluster, load: &Load, mode: &str| {
         for id in 0..3 {
-            load.advance();
+            load.await_progress();
             cluster.signal(id, Signal::TERM);
             assert_eq!(cluster.wait(id), Some(0));
             cluster.start_member_with_setup(id, &format!("export IOS_TLS_CLIENTS={mode} IOS_TLS_PEERS={mode}"));
@@ -187,9 +189,9 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
         }
     };
     let plaintext_load = Load::start(&cluster, None);
-    run(&cluster, "ios tls init --config ios.toml >> ios.toml");
+    run_script(&cluster, "ios tls init --config ios.toml >> ios.toml");
     restart_with(&mut cluster, &plaintext_load, "accept");
-    cluster.use_tls(ROOT_FILES);
+    cluster.use_tls(ROOT_TLS_FILES);
     let load = Load::start(&cluster, cluster.tls());
     restart_with(&mut cluster, &load, "prefer");
     let plain_writes = plaintext_load.stop();
@@ -204,9 +206,9 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
         "cp -r new/trust new/authority tls/",
     ] {
         let before = [0, 1, 2].map(reloads);
-        run(&cluster, step);
+        run_script(&cluster, step);
         eventually("both ports of all members reload", || (0..3).all(|id| reloads(id) >= before[usize::from(id)] + 2));
-        load.advance();
+        load.await_progress();
     }
     eventually("old connections are closed", || (0..3).any(|id| cluster.log(id).contains("closed the connection")));
     let writes = plain_writes + load.stop();
@@ -215,7 +217,7 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
     let mut get_with_old_certificate =
         cluster.command(&["get", "count", "--cert", "root.crt", "--cert-key", "root.key"]);
     assert!(
-        code_and_text(get_with_old_certificate.current_dir(cluster.root.path()))
+        exit_code_and_output(get_with_old_certificate.current_dir(cluster.root.path()))
             .1
             .contains("refuses this client's certificate")
     );

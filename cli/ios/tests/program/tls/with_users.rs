@@ -3,11 +3,11 @@
 //!
 //! A user that is added without `--no-password` gets the password `marker` (see `run_as_root`).
 
-use super::{ROOT_FILES, enable_tls, issue_certificate, run, run_as_root, start_secure};
+use super::{ROOT_TLS_FILES, enable_tls, issue_certificate, run_as_root, run_script, start_secure};
 use crate::fixture::{
-    Cluster, IOS, assert_success, clean_environment, code_and_text,
+    Cluster, IOS, assert_success, clean_environment,
     dev::Dev,
-    eventually,
+    eventually, exit_code_and_output,
     members::{members_with_role, voters},
 };
 use rustix::process::Signal;
@@ -16,14 +16,14 @@ use std::{fs, process::Command};
 const ENABLE_AUTH: &str = "ios user add root --no-password; ios auth enable";
 
 /// The options for the certificate `STEM.crt` in the directory `tls`.
-fn certificate(stem: &str) -> String {
+fn certificate_options(stem: &str) -> String {
     format!("--cert tls/{stem}.crt --cert-key tls/{stem}.key")
 }
 
 /// Runs `ios` in the directory of the cluster, and returns its exit code and everything that it prints.
 fn ios(cluster: &Cluster, line: &str) -> (i32, String) {
     let arguments: Vec<&str> = line.split_whitespace().collect();
-    code_and_text(cluster.command(&arguments).env("IOS_TIMEOUT", "15s").current_dir(cluster.root.path()))
+    exit_code_and_output(cluster.command(&arguments).env("IOS_TIMEOUT", "15s").current_dir(cluster.root.path()))
 }
 
 fn assert_prints(cluster: &Cluster, line: &str, expected: &str) {
@@ -48,11 +48,11 @@ fn password_takes_precedence_over_client_certificate() {
         ("ada", "undo --key a --dry-run", "your last change"),
         ("root", "undo --dry-run", "no change by you"),
     ] {
-        assert_prints(&cluster, &format!("{command} {}", certificate(&format!("users/{name}"))), expected);
+        assert_prints(&cluster, &format!("{command} {}", certificate_options(&format!("users/{name}"))), expected);
     }
 
     cluster.kill(0);
-    run(&cluster, "sed -i /client_ca/d ios.toml");
+    run_script(&cluster, "sed -i /client_ca/d ios.toml");
     cluster.start_member(0);
     let mut put = cluster.command(&["put", "b", "2", "--user", "bob:marker", "--timeout", "15s"]);
     assert_success(&put.env_remove("IOS_CERT").env_remove("IOS_CERT_KEY").output().unwrap());
@@ -66,17 +66,17 @@ fn member_certificate_does_not_authenticate_a_user_of_the_same_name() {
     enable_tls(&mut cluster);
     // One CA signs both certificates, but only `m0` is listed as the name of a member.
     ["m0", "other"].into_iter().for_each(|name| issue_certificate(&cluster, "ca", name, 0, |_| ()));
-    run(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
+    run_script(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
     cluster.edit_config(|text| text + "peer_names = ['m0']\n");
     cluster.start_member(0);
     run_as_root(&cluster, &format!("{ENABLE_AUTH}; ios user add m0 --role root; ios user add other --role root"));
-    assert_prints(&cluster, &format!("put a 1 {}", certificate("other")), "OK");
-    assert_prints(&cluster, &format!("put a 1 {}", certificate("m0")), "has no user");
-    assert_prints(&cluster, &format!("put a 1 {} --user m0:marker", certificate("m0")), "OK");
+    assert_prints(&cluster, &format!("put a 1 {}", certificate_options("other")), "OK");
+    assert_prints(&cluster, &format!("put a 1 {}", certificate_options("m0")), "has no user");
+    assert_prints(&cluster, &format!("put a 1 {} --user m0:marker", certificate_options("m0")), "OK");
 }
 
 /// Starts three members with authentication, and adds two users: `ops` is an operator, and `eve` has no role.
-fn start_protected(settings: &str) -> Cluster {
+fn start_with_users(settings: &str) -> Cluster {
     let cluster = start_secure(3, settings);
     let users = "ios user add ops --role ios:operator --no-password; ios user add eve --no-password";
     run_as_root(&cluster, &format!("{ENABLE_AUTH}; {users}; ios tls issue ops; ios tls issue eve; ios health --wait"));
@@ -84,7 +84,7 @@ fn start_protected(settings: &str) -> Cluster {
 }
 
 /// The shell command that makes a member authenticate as `user` in its requests to other members.
-fn as_user(cluster: &Cluster, user: &str) -> String {
+fn member_login_command(cluster: &Cluster, user: &str) -> String {
     let stem = cluster.root.path().join("tls/users").join(user).display().to_string();
     format!("export IOS_CERT={stem}.crt IOS_CERT_KEY={stem}.key")
 }
@@ -103,9 +103,9 @@ fn lose_a_disk(cluster: &mut Cluster) -> (u8, String) {
 
 #[test]
 fn a_disk_is_replaced_with_the_certificate_of_its_member_and_any_user() {
-    let mut cluster = start_protected("");
+    let mut cluster = start_with_users("");
     let (lost, endpoint) = lose_a_disk(&mut cluster);
-    let user = as_user(&cluster, "eve");
+    let user = member_login_command(&cluster, "eve");
     let options = ["--join", &endpoint, "--replace"];
     let other_certificate = cluster.root.path().join(format!("tls/n{}/peer", (lost + 1) % 3));
     let files = format!("IOS_TLS_PEER_CERTIFICATE={0}.crt IOS_TLS_PEER_KEY={0}.key", other_certificate.display());
@@ -120,14 +120,14 @@ fn a_disk_is_replaced_with_the_certificate_of_its_member_and_any_user() {
 
 #[test]
 fn member_that_denies_access_is_not_treated_as_stopped() {
-    let mut cluster = start_protected("");
+    let mut cluster = start_with_users("");
     cluster.kill(0);
     cluster.leader();
-    assert_prints(&cluster, &format!("recover seal n0 {}", certificate("users/eve")), "a quorum may still run");
-    assert_prints(&cluster, &format!("recover seal n0 {}", certificate("users/ops")), "leads this cluster");
+    assert_prints(&cluster, &format!("recover seal n0 {}", certificate_options("users/eve")), "a quorum may still run");
+    assert_prints(&cluster, &format!("recover seal n0 {}", certificate_options("users/ops")), "leads this cluster");
     cluster.start_member(0);
     cluster.ios(&["health", "--wait"]);
-    cluster.use_tls([ROOT_FILES[0], "tls/users/eve.crt", "tls/users/eve.key"]);
+    cluster.use_tls([ROOT_TLS_FILES[0], "tls/users/eve.crt", "tls/users/eve.key"]);
     let (code, report) = ios(&cluster, "doctor");
     assert!(
         code == 4 && report.contains("the role ios:monitor") && !report.contains("stop") && !report.contains("recover"),
@@ -150,8 +150,8 @@ fn a_recovered_cluster_keeps_its_users() {
     cluster.kill(0);
     run_as_root(&cluster, "ios recover seal n0; ios recover build n0 --to new; rm -r n0; ios restore new --data n0");
     cluster.start_member(0);
-    assert_prints(&cluster, &format!("put a 1 {}", certificate("users/ada")), "OK");
-    assert_prints(&cluster, &format!("put b 1 {}", certificate("users/ada")), "permission denied");
+    assert_prints(&cluster, &format!("put a 1 {}", certificate_options("users/ada")), "OK");
+    assert_prints(&cluster, &format!("put b 1 {}", certificate_options("users/ada")), "permission denied");
 }
 
 #[test]

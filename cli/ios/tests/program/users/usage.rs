@@ -1,7 +1,7 @@
 //! Tests what `ios top`, `ios clients` and `ios du` show to a user about the clients and keys of other users.
 
-use super::{as_root, basic_auth_header, command_of, start_with_authentication};
-use crate::fixture::{code_and_text, connect, eventually, http::send_request, usage::has_row};
+use super::{as_root, basic_auth_header, command_as, start_with_authentication};
+use crate::fixture::{connect, eventually, exit_code_and_output, http::send_request, usage::has_row};
 use serde_json::{Value, json};
 use std::io::Write;
 
@@ -15,7 +15,7 @@ fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
     let head = format!("POST /v3/watch HTTP/1.1\r\nHost: h\r\nUser-Agent: vault\r\n{}", basic_auth_header("root"));
     write!(watch, "{head}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     let outputs_by_user = |command| {
-        let output_for = |user| command_of(&cluster, user, &[command, "--json"]).output().unwrap().stdout;
+        let output_for = |user| command_as(&cluster, user, &[command, "--json"]).output().unwrap().stdout;
         let outputs = ["ada", "eve", "root"].map(|user| serde_json::from_slice::<Value>(&output_for(user)).unwrap());
         let [ada, eve, _] = outputs.each_ref().map(Value::to_string);
         assert!(!ada.contains("secret") && !ada.contains("vault"), "{ada}");
@@ -42,6 +42,6 @@ fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
             && has_row(&eve["connections"], json!({"user": "root", "program": "vault", "watches": 1}))
             && has_row(&root["watches"], json!({"key": "secret"}))
     });
-    let du = |prefix| code_and_text(&mut command_of(&cluster, "ada", &["du", prefix])).0;
+    let du = |prefix| exit_code_and_output(&mut command_as(&cluster, "ada", &["du", prefix])).0;
     assert_eq!(["ada/", "ada", ""].map(du), [0, 4, 4]);
 }

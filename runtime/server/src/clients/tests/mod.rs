@@ -9,7 +9,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Index, View,
     message::{Body, ClientRequest},
-    wire::{FrameReader, SmallPayloads},
+    wire::{FrameReader, PayloadArena},
 };
 use std::{
     io::{Read, Write},

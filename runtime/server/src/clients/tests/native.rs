@@ -1,7 +1,7 @@
 //! Clients of the native protocol: invalid requests, backpressure, and the limits on connections, memory and time.
 //!
-//! A connection is *identified* once it has sent a complete request. A *surplus* connection is one beyond the limit on
-//! connections.
+//! A connection is *identified* once it has sent a complete request. An *over-limit* connection is one beyond the limit
+//! on connections.
 
 use super::*;
 use iosdb_core::{
@@ -33,7 +33,7 @@ fn invalid_requests_close_only_their_own_connection() {
     let mut bytes = [0; 256];
     let read = good.read(&mut bytes).unwrap();
     assert!(matches!(
-        reader.read(&mut &bytes[..read], &mut SmallPayloads::default()),
+        reader.read(&mut &bytes[..read], &mut PayloadArena::default()),
         Ok(Some(ClientResponse::Read { tag: 1, .. }))
     ));
 }
@@ -115,7 +115,7 @@ fn surplus_connections_are_rejected_until_there_is_capacity() {
     );
     assert!(fixture.inputs.is_empty(), "nothing reaches the node: {:?}", fixture.inputs);
 
-    // Requests for the member's status are served even on a surplus connection.
+    // Requests for the member's status are served even on an over-limit connection.
     third.write_all(&frame(&ClientRequest::new(6, Admin::Status))).unwrap();
     fixture.run_until(|fixture| !fixture.inputs.is_empty());
     drop(first);
@@ -133,20 +133,20 @@ fn surplus_connections_time_out_and_the_oldest_is_evicted() {
     let mut fixture = Fixture::new(1);
     let mut first = fixture.connect();
     fixture.identify(&mut first);
-    let mut surplus: Vec<TcpStream> = (0..SURPLUS_MAX).map(|_| fixture.connect()).collect();
-    fixture.run_until(|fixture| fixture.connection_count() == 1 + SURPLUS_MAX);
-    surplus.push(fixture.connect());
-    let mut oldest = surplus.remove(0);
+    let mut over_limit: Vec<TcpStream> = (0..OVER_LIMIT_CONNECTIONS_MAX).map(|_| fixture.connect()).collect();
+    fixture.run_until(|fixture| fixture.connection_count() == 1 + OVER_LIMIT_CONNECTIONS_MAX);
+    over_limit.push(fixture.connect());
+    let mut oldest = over_limit.remove(0);
     fixture.run_until(|_| is_closed(&mut oldest));
-    surplus[0].write_all(b"\xb5 is followed by rubbish").unwrap();
-    fixture.run_until(|_| is_closed(&mut surplus[0]));
-    surplus[1].write_all(&frame(&ClientRequest::new(1, Body::Register))).unwrap();
-    fixture.run_until(|_| responses(&mut surplus[1]).len() == 1);
-    assert!(!is_closed(&mut surplus[1]) && !is_closed(&mut surplus[2]));
-    let known_to_node = fixture.identify(&mut surplus[2]);
+    over_limit[0].write_all(b"\xb5 is followed by rubbish").unwrap();
+    fixture.run_until(|_| is_closed(&mut over_limit[0]));
+    over_limit[1].write_all(&frame(&ClientRequest::new(1, Body::Register))).unwrap();
+    fixture.run_until(|_| responses(&mut over_limit[1]).len() == 1);
+    assert!(!is_closed(&mut over_limit[1]) && !is_closed(&mut over_limit[2]));
+    let known_to_node = fixture.identify(&mut over_limit[2]);
     fixture.now = fixture.clients.deadline().unwrap();
     fixture.run_until(|fixture| fixture.connection_count() == 1);
-    assert!(surplus.iter_mut().all(is_closed) && !is_closed(&mut first));
+    assert!(over_limit.iter_mut().all(is_closed) && !is_closed(&mut first));
     assert_eq!(
         fixture.inputs,
         [Input::ClientClosed { connection: known_to_node }],

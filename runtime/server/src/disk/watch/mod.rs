@@ -53,7 +53,7 @@ const CHECKS_PER_WRITE: u64 = 600;
 
 /// A handle to the watcher thread. The thread checks the directory until this handle is dropped.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct WatcherHandle {
     /// Dropping this sender stops the thread.
     _stop: Sender<()>,
     /// The deleted files that the node has to replace. Each is sent once.
@@ -70,7 +70,7 @@ struct Watcher {
     missing: Sender<FileId>,
 }
 
-impl Watch {
+impl WatcherHandle {
     /// Starts the thread. It wakes the event loop whenever writes become blocked or unblocked.
     pub(super) fn start(directory: &Directory, health: Arc<DiskHealth>, waker: Arc<Waker>) -> io::Result<Self> {
         let (stop_sender, stop_receiver) = channel();
@@ -103,12 +103,12 @@ impl Watcher {
         // An error of the probe is ignored, because the checks below or the real writes will report its cause.
         let _ = self.probe();
         let has_missing_files = self.report_missing_files();
-        let gone = describe_lost_file(&self.directory_handle, &self.health)
+        let loss_description = describe_lost_file(&self.directory_handle, &self.health)
             .or_else(|| describe_lost_directory(&self.path, self.directory_handle.handle()));
         let is_read_only = || {
             fstatvfs(self.directory_handle.handle()).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY))
         };
-        let block_reason = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
+        let block_reason = loss_description.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
         self.health.record_check(self.clock.now(), block_reason) || has_missing_files
     }
 
@@ -153,14 +153,16 @@ fn describe_lost_file(directory_handle: &DirectoryHandle, health: &DiskHealth) -
             Err(error) => is_not_found(&error).then(|| format!("{id} was deleted")),
         };
         // The journal may have removed the file itself in the meantime.
-        problem.filter(|_| health.expects(id))
+        problem.filter(|_| health.expects_file(id))
     })
 }
 
 /// If the directory is gone, describes what is at its original path now.
 fn describe_lost_directory(path: &Path, handle: &File) -> Option<String> {
     // A rename while `is_lost` runs can look like a loss, so `is_lost` must be true three times in a row.
-    let is_lost = || !leads_to(path, handle) && current_path(handle).is_some_and(|path| !leads_to(&path, handle));
+    let is_lost = || {
+        !is_same_directory(path, handle) && current_path(handle).is_some_and(|path| !is_same_directory(&path, handle))
+    };
     (0..3).all(|_| is_lost()).then(|| match path.exists() {
         true => format!("another directory is at {}", path.display()),
         false => format!("nothing is at {}", path.display()),
@@ -168,7 +170,7 @@ fn describe_lost_directory(path: &Path, handle: &File) -> Option<String> {
 }
 
 /// Whether `path` leads to the directory that is open as `handle`. True if an error prevents the check.
-fn leads_to(path: &Path, handle: &File) -> bool {
+fn is_same_directory(path: &Path, handle: &File) -> bool {
     match (fs::metadata(path), fstat(handle)) {
         (Ok(found), Ok(opened)) => (found.dev(), found.ino()) == inode_of(&opened),
         (Err(error), _) => !is_not_found(&error),

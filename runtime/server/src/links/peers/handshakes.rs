@@ -1,8 +1,8 @@
-//! The exchange of [`Handshake`] messages that begins a connection. A [`Greeter`] makes the decisions, and this file
-//! does the I/O.
+//! The exchange of [`Handshake`] messages that begins a connection. A [`HandshakePolicy`] makes the decisions, and this
+//! file does the I/O.
 
-use super::{HELLO_TIMEOUT, LinkState, Peers, Stage};
-use crate::source::{Source, poll};
+use super::{DialStage, HELLO_TIMEOUT, LinkState, Peers};
+use crate::source::{EventSource, poll};
 use iosdb_core::{
     Input, Nanos, NodeId, NodeSet, Time,
     message::{ClusterQueryMessage, Handshake},
@@ -15,7 +15,7 @@ use std::{
 };
 
 /// The methods of [`Gate`](iosdb_core::lifecycle::Gate), which a member also needs before its node is open.
-pub(crate) trait Greeter {
+pub(crate) trait HandshakePolicy {
     fn greet(&self, peer: NodeId) -> Option<Handshake>;
     fn respond(&self, caller: &Handshake) -> Option<Handshake>;
     fn admits(&mut self, other: &Handshake, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool;
@@ -29,7 +29,7 @@ pub(crate) struct Handshakes {
     /// [`Peers::set_members`].
     pub(crate) is_isolated: bool,
     /// The peers for which a connection attempt has finished.
-    pub(crate) tried: NodeSet,
+    pub(crate) attempted_peers: NodeSet,
     /// The latest failure of TLS on a dialed connection.
     pub(crate) tls_failure: Option<String>,
     /// Dialed connections that are ready for the first message.
@@ -42,11 +42,11 @@ impl Peers {
     /// [`Handshake`].
     pub(super) fn finish_tls_handshake(&mut self, now: Time, number: u64) {
         if let Some(socket) = self.sockets.get_mut(number)
-            && let LinkState::Dialing { peer, stage: Stage::Handshaking, .. } = socket.state
+            && let LinkState::Dialing { peer, stage: DialStage::Handshaking, .. } = socket.state
             && !socket.stream.pipe.is_handshaking()
         {
             socket.state =
-                LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: Stage::ExchangingHandshakes };
+                LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: DialStage::ExchangingHandshakes };
             self.handshakes.unsent.push((number, peer));
         }
     }
@@ -56,7 +56,7 @@ impl Peers {
     pub(crate) fn exchange_handshake(
         &mut self,
         now: Time,
-        greeter: &mut dyn Greeter,
+        greeter: &mut dyn HandshakePolicy,
         inputs: &mut VecDeque<Input>,
     ) -> bool {
         while let Some((number, peer)) = self.handshakes.unsent.pop() {
@@ -124,7 +124,7 @@ impl Peers {
     }
 
     /// Exchanges handshakes without a node, until `is_done` returns true. Blocks.
-    pub(crate) fn exchange_handshakes_until<G: Greeter>(
+    pub(crate) fn exchange_handshakes_until<G: HandshakePolicy>(
         &mut self,
         poller: &mut Poll,
         greeter: &mut G,
@@ -134,12 +134,12 @@ impl Peers {
         let mut buffer = ReadBuffer::default();
         let mut clock = Clock::default();
         while !is_done(&self.handshakes, clock.now()) {
-            let wait = if self.is_ready() { Nanos::ZERO } else { Nanos::millis(20) };
+            let wait = if self.has_pending_work() { Nanos::ZERO } else { Nanos::millis(20) };
             poll(poller, &mut events, Some(wait.into()))?;
             for event in &events {
-                match Source::from_token(event.token()) {
-                    Source::Peer(number) => self.ready(number, event),
-                    _ => self.listener_ready(),
+                match EventSource::from_token(event.token()) {
+                    EventSource::Peer(number) => self.record_readiness(number, event),
+                    _ => self.record_listener_readiness(),
                 }
             }
             let now = clock.now();

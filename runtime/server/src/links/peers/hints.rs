@@ -21,7 +21,7 @@ use std::{
 const ATTEMPTS_MAX: usize = 2;
 
 #[derive(Default)]
-pub(super) struct Hints {
+pub(super) struct AddressHints {
     pub(super) are_due: bool,
     received: BTreeMap<NodeId, IpAddr>,
 }

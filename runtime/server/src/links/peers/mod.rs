@@ -20,18 +20,18 @@
 mod handshakes;
 mod hints;
 
-pub(crate) use handshakes::{Greeter, Handshakes};
+pub(crate) use handshakes::{HandshakePolicy, Handshakes};
 
 use super::{
     admission::Admission,
-    markers::Marker,
+    markers::DialMarker,
     peer_stream::{LinkEvent, PeerStream},
     reachability::Reachability,
-    traffic::Traffic,
+    traffic::TrafficMetrics,
 };
 use crate::{
     metrics::{self, Counter},
-    source::Source,
+    source::EventSource,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -45,7 +45,7 @@ use iosdb_net::{
     Listener, LogLimiter, Pipe, PipeError, ReadBuffer, Slab, StreamError,
     clock::{CpuBudget, unix_seconds},
     enqueue_once,
-    names::{Address, Resolver},
+    names::{Address, Lookup, Resolver},
 };
 use mio::{Registry, Waker, event::Event, net::TcpStream};
 use std::{
@@ -93,7 +93,7 @@ pub(crate) struct Peers {
     listener: Listener,
     admission: Admission,
     /// The peers whose URL was `https` at some time since the start. They are never dialed without TLS again.
-    https: NodeSet,
+    https_peers: NodeSet,
     /// All connections. A connection is known by its key in this slab, called its `number`.
     sockets: Slab<Socket>,
     /// Connections with an event, unread data or an expired deadline. Each is listed once, and may have been closed.
@@ -110,7 +110,7 @@ pub(crate) struct Peers {
     dials: BTreeMap<NodeId, Dial>,
     pub(crate) detours: BTreeMap<SocketAddr, SocketAddr>,
     resolver: Resolver<NodeId>,
-    hints: hints::Hints,
+    hints: hints::AddressHints,
     /// Connections of [new members](super::joining) that have requested the membership.
     membership_requests: BTreeSet<u64>,
     pub(crate) handshakes: Handshakes,
@@ -118,7 +118,7 @@ pub(crate) struct Peers {
     received: Vec<LinkEvent>,
     /// Counts the messages that did not fit into a send queue.
     dropped: Counter,
-    pub(crate) traffic: Traffic,
+    pub(crate) traffic: TrafficMetrics,
     reachability: Reachability,
     unidentified_close_log: LogLimiter,
     /// Counts the connections that were rejected or closed because of TLS.
@@ -140,7 +140,7 @@ struct Socket {
     is_admitted: Option<bool>,
     /// The latest Hello from the other end.
     hello: Option<Box<Hello>>,
-    /// Whether the connection is listed in `Peers::ready` or `Peers::ready_unidentified`.
+    /// Whether the connection is listed in `Peers::record_readiness` or `Peers::ready_unidentified`.
     is_ready: bool,
     /// Whether the connection is listed in `Peers::unsent`.
     has_unsent: bool,
@@ -148,13 +148,13 @@ struct Socket {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LinkState {
-    Dialing { peer: NodeId, deadline: Time, stage: Stage },
+    Dialing { peer: NodeId, deadline: Time, stage: DialStage },
     Unidentified { deadline: Time },
     Up { peer: NodeId },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum DialStage {
     Connecting,
     Handshaking,
     ExchangingHandshakes,
@@ -164,7 +164,7 @@ enum Stage {
 struct Dial {
     /// Connection attempts use these addresses round-robin. The list is never empty.
     addresses: Vec<Address>,
-    _markers: Vec<Marker>,
+    _markers: Vec<DialMarker>,
     /// Target of the last attempt, once its name was resolved.
     last_address: Option<SocketAddr>,
     attempts: usize,
@@ -195,7 +195,7 @@ impl Peers {
             options: options.clone(),
             listener,
             admission: Admission::new(addresses.clone()),
-            https: NodeSet::EMPTY,
+            https_peers: NodeSet::EMPTY,
             sockets: Slab::default(),
             ready: Vec::new(),
             ready_unidentified: FairQueue::default(),
@@ -205,12 +205,12 @@ impl Peers {
             dials: BTreeMap::new(),
             detours: BTreeMap::new(),
             resolver: Resolver::new(waker.clone()),
-            hints: hints::Hints::default(),
+            hints: hints::AddressHints::default(),
             membership_requests: BTreeSet::new(),
             handshakes: Handshakes::default(),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
-            traffic: Traffic::new(metrics),
+            traffic: TrafficMetrics::new(metrics),
             reachability: Reachability::default(),
             unidentified_close_log: LogLimiter::default(),
             rejections: metrics.counter("ios_tls_peer_failures_total", tls_help),
@@ -239,8 +239,9 @@ impl Peers {
 
     /// Records which members have an `https` peer URL, and the names of the members that run with etcd's flags.
     pub(crate) fn record_schemes_and_names(&mut self, members: &BTreeMap<NodeId, Addresses>) {
-        self.https =
-            self.https.union(members.iter().filter(|(_, addresses)| addresses.is_https()).map(|(id, _)| *id).collect());
+        self.https_peers = self
+            .https_peers
+            .union(members.iter().filter(|(_, addresses)| addresses.is_https()).map(|(id, _)| *id).collect());
         self.admission.names =
             members.iter().filter_map(|(id, addresses)| Some((*id, addresses.name.clone()?))).collect();
     }
@@ -279,7 +280,7 @@ impl Peers {
             if is_up {
                 self.reachability.record_hello(now, peer);
             }
-            let _markers = address_texts.iter().filter_map(|text| Marker::set(text)).collect();
+            let _markers = address_texts.iter().filter_map(|text| DialMarker::set(text)).collect();
             let addresses: Vec<Address> = address_texts.into_iter().map(|text| Address::from(text.as_str())).collect();
             if !addresses.is_empty() {
                 // Even the member with the lower id dials at once, so that it learns of a takeover before the first
@@ -301,7 +302,7 @@ impl Peers {
             let next_at = Some(now);
             let probe = Dial {
                 addresses,
-                _markers: Marker::set(address).into_iter().collect(),
+                _markers: DialMarker::set(address).into_iter().collect(),
                 last_address: None,
                 attempts: 0,
                 links_from: Time::NEVER,
@@ -323,7 +324,7 @@ impl Peers {
     /// Closes links whose peer is no longer admitted, or no longer has a valid certificate. Call about once a second.
     /// `is_changing` says whether a membership change is still in progress at this member.
     pub(crate) fn check_links(&mut self, now: Time, is_changing: bool, inputs: &mut VecDeque<Input>) {
-        self.admission.set_changing(now, is_changing);
+        self.admission.set_membership_changing(now, is_changing);
         self.hints.are_due = true;
         for (peer, number) in self.links.clone() {
             if let Err(reason) = self.check_certificate(now, number, peer) {
@@ -340,7 +341,7 @@ impl Peers {
         };
         let unix_seconds = unix_seconds();
         let remote = socket.remote;
-        let is_valid = if tls.needs_check(unix_seconds) { tls.check_again(unix_seconds) } else { Ok(()) };
+        let is_valid = if tls.needs_check(unix_seconds) { tls.recheck_certificate(unix_seconds) } else { Ok(()) };
         let is_admitted = || self.admission.check(peer, remote.ip(), |host| tls.is_valid_for(host));
         is_valid.and_then(|()| is_admitted()).inspect_err(|reason| self.log_rejection(now, remote, reason))
     }
@@ -358,35 +359,35 @@ impl Peers {
     }
 
     /// Records that the poll reported waiting connections.
-    pub(crate) fn listener_ready(&mut self) {
-        self.listener.ready();
+    pub(crate) fn record_listener_readiness(&mut self) {
+        self.listener.record_readiness();
         self.next_deadline = Time::ZERO;
     }
 
     /// Records a readiness event of one connection.
-    pub(crate) fn ready(&mut self, number: u64, event: &Event) {
+    pub(crate) fn record_readiness(&mut self, number: u64, event: &Event) {
         if let Some(socket) = self.sockets.get_mut(number) {
-            socket.stream.pipe.ready(event);
+            socket.stream.pipe.record_readiness(event);
             enqueue_once(&mut self.ready, &mut socket.is_ready, number);
-            if socket.stream.pipe.queued() > 0 {
+            if socket.stream.pipe.queued_bytes() > 0 {
                 enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
             }
         }
     }
 
     /// Messages dropped so far because a queue was full.
-    pub(crate) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped_messages(&self) -> u64 {
         self.dropped.get()
     }
 
     /// Number of links that carry messages.
     #[cfg(test)]
-    pub(crate) fn links_up(&self) -> usize {
+    pub(crate) fn link_count(&self) -> usize {
         self.links.len()
     }
 
     /// Whether [`Peers::connect_and_receive`] has work to do even without an event.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub(crate) fn has_pending_work(&self) -> bool {
         !self.ready.is_empty() || !self.ready_unidentified.is_empty()
     }
 
@@ -455,7 +456,7 @@ impl Peers {
         let bulk = is_bulk.then(|| Arc::from(chunks));
         let length = chunks.iter().map(Bytes::len).sum::<usize>() as u64;
         for peer in to.iter() {
-            let traffic = self.traffic.of_peer(peer);
+            let traffic = self.traffic.peer_metrics(peer);
             let Some(number) = self.links.get(&peer) else {
                 // Without a link the message is lost, which the protocol tolerates.
                 traffic.failures.inc();
@@ -529,7 +530,7 @@ impl Peers {
     ) -> io::Result<()> {
         let number = self.sockets.next_key();
         let mut stream = PeerStream::new(pipe, &self.options);
-        stream.pipe.register(registry, Source::Peer(number).token())?;
+        stream.pipe.register(registry, EventSource::Peer(number).token())?;
         self.sockets.insert(Socket {
             stream,
             remote,
@@ -565,12 +566,12 @@ impl Peers {
 
     /// Connects to the peers whose names were resolved.
     fn dial_resolved(&mut self, now: Time, registry: &Registry) {
-        while let Some((name, peers, found)) = self.resolver.next_result() {
+        while let Some(Lookup { name, requesters: peers, addresses: found }) = self.resolver.next_result() {
             match found {
                 Ok(addresses) => peers.into_iter().for_each(|peer| self.connect(now, peer, &addresses, registry)),
                 Err(error) => {
                     let reason = format!("cannot resolve the name {name}: {error}");
-                    peers.into_iter().for_each(|peer| self.dial_failed(now, peer, &reason));
+                    peers.into_iter().for_each(|peer| self.record_dial_failure(now, peer, &reason));
                 }
             }
         }
@@ -590,7 +591,7 @@ impl Peers {
         let certificates = self
             .listener
             .certificates()
-            .filter(|certificates| certificates.dials_with_tls(name, self.https.contains(peer)));
+            .filter(|certificates| certificates.dials_with_tls(name, self.https_peers.contains(peer)));
         let first_hop = *self.detours.get(&address).unwrap_or(&address);
         let pipe = TcpStream::connect(first_hop).map(Pipe::new).and_then(|pipe| match certificates {
             Some(certificates) => Ok(pipe.with_tls(certificates.session_to(name)?)),
@@ -598,17 +599,17 @@ impl Peers {
         });
         let deadline = now + CONNECT_TIMEOUT;
         self.next_deadline = self.next_deadline.min(deadline);
-        let state = LinkState::Dialing { peer, deadline, stage: Stage::Connecting };
+        let state = LinkState::Dialing { peer, deadline, stage: DialStage::Connecting };
         if let Err(error) =
             pipe.and_then(|pipe| self.register_socket(pipe, address, state, Some(name.to_owned()), registry))
         {
-            self.dial_failed(now, peer, &error.to_string());
+            self.record_dial_failure(now, peer, &error.to_string());
         }
     }
 
     /// Records a failed attempt and schedules the next.
-    fn dial_failed(&mut self, now: Time, peer: NodeId, reason: &str) {
-        self.handshakes.tried.insert(peer);
+    fn record_dial_failure(&mut self, now: Time, peer: NodeId, reason: &str) {
+        self.handshakes.attempted_peers.insert(peer);
         if self.links.contains_key(&peer) {
             // The peer has connected meanwhile.
             return;
@@ -616,7 +617,7 @@ impl Peers {
         let last_address = self.dials.get(&peer).and_then(|dial| dial.last_address);
         let reason = last_address.map_or_else(|| reason.to_owned(), |address| format!("{address}: {reason}"));
         tracing::debug!(%peer, why = reason, "failed to connect");
-        self.traffic.of_peer(peer).failures.inc();
+        self.traffic.peer_metrics(peer).failures.inc();
         self.reachability.record_failure(now, peer, &reason);
         self.schedule_redial(now, peer);
     }
@@ -641,15 +642,15 @@ impl Peers {
                 return self.close(now, number, "the peer has connected meanwhile", inputs);
             }
             LinkState::Dialing { peer, deadline, stage } => match socket.stream.pipe.finish_connect() {
-                Ok(true) if stage == Stage::Connecting || now < deadline => {
-                    if stage == Stage::Connecting {
+                Ok(true) if stage == DialStage::Connecting || now < deadline => {
+                    if stage == DialStage::Connecting {
                         socket.state =
-                            LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: Stage::Handshaking };
+                            LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: DialStage::Handshaking };
                     }
                     // Schedule a flush to send the next handshake message.
                     enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
                 }
-                Ok(true) if stage == Stage::Handshaking => {
+                Ok(true) if stage == DialStage::Handshaking => {
                     return self.close(now, number, "the TLS handshake takes too long", inputs);
                 }
                 Ok(true) => return self.close(now, number, "the port is open, but no member answers", inputs),
@@ -700,7 +701,7 @@ impl Peers {
         if socket.stream.pipe.is_readable() {
             enqueue_once(&mut self.ready, &mut socket.is_ready, number);
         }
-        if socket.stream.pipe.queued() > 0 {
+        if socket.stream.pipe.queued_bytes() > 0 {
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
         }
         if let Err(StreamError::Pipe(PipeError::Tls(error))) = &read {
@@ -718,7 +719,7 @@ impl Peers {
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
         self.received = received;
         if let Some(Socket { state: LinkState::Up { peer }, stream, .. }) = self.sockets.get(number) {
-            let traffic = self.traffic.of_peer(*peer);
+            let traffic = self.traffic.peer_metrics(*peer);
             traffic.received_bytes.inc_by(stream.last_read_bytes as u64);
             if read.is_err() {
                 traffic.failed_reads.inc();
@@ -733,7 +734,7 @@ impl Peers {
         if let Some(Socket { state: LinkState::Dialing { peer, .. }, dialed: Some(address), stream, .. }) =
             self.sockets.get_mut(number)
             && self.options.addresses.get(peer).is_some_and(|addresses| !addresses.peer_urls.is_empty())
-            && self.https.contains(*peer) != stream.pipe.tls().is_some()
+            && self.https_peers.contains(*peer) != stream.pipe.tls().is_some()
         {
             let describe_failure = || format!("{address}: only one of its URL and this member's asks for TLS");
             self.handshakes.tls_failure.get_or_insert_with(describe_failure);
@@ -806,7 +807,7 @@ impl Peers {
             self.reachability.record_hello(now, from);
         }
         if let LinkEvent::Message(PeerMessage::HeartbeatAck { view, number, .. }) = &event {
-            self.traffic.heartbeat_acked(now, from, *view, *number);
+            self.traffic.record_heartbeat_ack(now, from, *view, *number);
         }
         if let Some(dial) = self.dials.get_mut(&from) {
             dial.backoff = BACKOFF_MIN;
@@ -860,11 +861,17 @@ impl Peers {
         if let Some(rejection) = rejection {
             socket.stream.push_control(Encoder::default().encode(rejection).expect("a refusal fits into a frame"));
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
-            if let PeerMessage::Refused { why: reason, .. } = rejection
+            if let PeerMessage::Refused { reason, .. } = rejection
                 && let Some(suppressed) = self.rejection_log.record(now)
             {
                 let address = socket.remote;
-                tracing::warn!(%peer, %address, why = %reason, suppressed, "refused a second process of a connected member");
+                tracing::warn!(
+                    %peer,
+                    %address,
+                    why = %reason,
+                    suppressed,
+                    "refused a second process of a connected member"
+                );
             }
         } else {
             self.link_up(now, number, peer, inputs);
@@ -904,7 +911,7 @@ impl Peers {
     fn close(&mut self, now: Time, number: u64, reason: &str, inputs: &mut VecDeque<Input>) {
         let socket = self.sockets.remove(number).expect("a socket is closed only once");
         match socket.state {
-            LinkState::Dialing { peer, .. } => self.dial_failed(now, peer, reason),
+            LinkState::Dialing { peer, .. } => self.record_dial_failure(now, peer, reason),
             LinkState::Unidentified { .. } if socket.is_admitted.is_some() => {}
             LinkState::Unidentified { .. } => {
                 if let Some(suppressed) = self.unidentified_close_log.record(now) {

@@ -2,8 +2,8 @@
 
 mod unreachable;
 
-use super::peers::{Greeter, Peers, UNIDENTIFIED_MAX};
-use crate::source::Source;
+use super::peers::{HandshakePolicy, Peers, UNIDENTIFIED_MAX};
+use crate::source::EventSource;
 use bytes::Bytes;
 use iosdb_core::{
     DataDirectoryId, Incarnation, Input, Nanos, NodeId, NodeSet, Options, Time, View,
@@ -52,13 +52,13 @@ fn the_operating_system_closes_connections_that_acknowledge_nothing() {
     let _never_reads = TcpStream::connect(address).unwrap();
     let mut poll = Poll::new().unwrap();
     let mut pipe = listener.accept(Time(1)).remove(0).0;
-    pipe.register(poll.registry(), Source::Peer(0).token()).unwrap();
+    pipe.register(poll.registry(), EventSource::Peer(0).token()).unwrap();
     pipe.set_timeout(Duration::from_secs(1)).unwrap();
     pipe.push_chunks(&[Bytes::from(vec![0; 15 << 20])]);
     let mut events = Events::with_capacity(1);
     let end = (0..POLLS_MAX).find_map(|_| {
         poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
-        events.iter().for_each(|event| pipe.ready(event));
+        events.iter().for_each(|event| pipe.record_readiness(event));
         pipe.flush().err()
     });
     assert!(matches!(&end, Some(PipeError::Io(error)) if error.kind() == io::ErrorKind::TimedOut), "{end:?}");
@@ -72,7 +72,7 @@ struct PeerSide {
     inputs: VecDeque<Input>,
 }
 
-impl Greeter for NodeId {
+impl HandshakePolicy for NodeId {
     fn greet(&self, _: NodeId) -> Option<Handshake> {
         Some(Handshake { node: *self, ..Handshake::default() })
     }
@@ -94,10 +94,10 @@ impl PeerSide {
 
     fn with_host_names(id: u8, addresses: &BTreeMap<NodeId, String>, listener: Listener) -> Self {
         let poll = Poll::new().unwrap();
-        let waker = Arc::new(Waker::new(poll.registry(), Source::Waker.token()).unwrap());
+        let waker = Arc::new(Waker::new(poll.registry(), EventSource::Waker.token()).unwrap());
         let mut peers =
             Peers::new(NodeId(id), addresses, &Options::default(), listener, &waker, &Default::default(), Time(1));
-        peers.listener().register(poll.registry(), Source::PeerListener.token()).unwrap();
+        peers.listener().register(poll.registry(), EventSource::PeerListener.token()).unwrap();
         Self { id: NodeId(id), poll, peers, inputs: VecDeque::new() }
     }
 
@@ -106,10 +106,10 @@ impl PeerSide {
         let mut events = Events::with_capacity(64);
         self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
         for event in &events {
-            match Source::from_token(event.token()) {
-                Source::Waker => {}
-                Source::PeerListener => self.peers.listener_ready(),
-                Source::Peer(number) => self.peers.ready(number, event),
+            match EventSource::from_token(event.token()) {
+                EventSource::Waker => {}
+                EventSource::PeerListener => self.peers.record_listener_readiness(),
+                EventSource::Peer(number) => self.peers.record_readiness(number, event),
                 other => panic!("{other:?}"),
             }
         }
@@ -133,29 +133,34 @@ impl PeerSide {
         self.inputs.contains(&Input::Peer { from: NodeId(peer), message: message.clone() })
     }
 
-    /// How often the link to `peer` was reported as up (if `up` is true) or as down.
-    fn link_events(&self, peer: u8, up: bool) -> usize {
-        self.inputs.iter().filter(|input| **input == Input::Link { peer: NodeId(peer), up }).count()
+    /// How often the link to `peer` was reported as up.
+    fn link_up_count(&self, peer: u8) -> usize {
+        self.inputs.iter().filter(|input| **input == Input::Link { peer: NodeId(peer), up: true }).count()
+    }
+
+    /// How often the link to `peer` was reported as down.
+    fn link_down_count(&self, peer: u8) -> usize {
+        self.inputs.iter().filter(|input| **input == Input::Link { peer: NodeId(peer), up: false }).count()
     }
 }
 
 fn hello(node: NodeId) -> PeerMessage {
     PeerMessage::Hello(Box::new(Hello {
-        levels: (1, 1),
+        feature_levels: (1, 1),
         node,
-        nonce: DataDirectoryId(u128::from(node.0)),
+        directory_id: DataDirectoryId(u128::from(node.0)),
         incarnation: Incarnation(1),
         bootstrapped: None,
-        complete: false,
-        genesis: 7,
-        answer: false,
+        is_bootstrap_complete: false,
+        genesis_hash: 7,
+        wants_reply: false,
         capacity: None,
         lineage: Default::default(),
-        recovered: iosdb_core::RecoveredVotes::NONE,
+        recovered_votes: iosdb_core::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
-        program: None,
+        binary: None,
     }))
 }
 
@@ -194,8 +199,8 @@ fn two_members_have_one_link_that_carries_messages_both_ways() {
     let pre_vote = PeerMessage::PreVote { view: View { round: 3, node: NodeId(0) }, commit_index: Default::default() };
     low.send(NodeId(1), &pre_vote);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[1].has_received(0, &pre_vote));
-    assert_eq!((low.link_events(1, true), high.link_events(0, true)), (1, 1), "one link, reported once at each end");
-    assert_eq!((low.link_events(1, false), high.link_events(0, false)), (0, 0));
+    assert_eq!((low.link_up_count(1), high.link_up_count(0)), (1, 1), "one link, reported once at each end");
+    assert_eq!((low.link_down_count(1), high.link_down_count(0)), (0, 0));
 }
 
 #[test]
@@ -206,14 +211,14 @@ fn members_whose_names_do_not_resolve_find_each_other_through_a_third() {
     let mut id = 0..;
     let mut sides = listeners.map(|(listener, _)| PeerSide::with_host_names(id.next().unwrap(), &names, listener));
     run(&mut sides.each_mut(), &mut Time(1), |sides| sides[2].has_received(1, &hello(NodeId(1))));
-    assert_eq!((sides[1].link_events(2, true), sides[1].link_events(2, false)), (1, 0));
+    assert_eq!((sides[1].link_up_count(2), sides[1].link_down_count(2)), (1, 0));
 }
 
 #[test]
 fn messages_to_several_peers_reach_each_peer_in_order_and_without_loss() {
     let [mut leader, mut staying, mut leaving] = members();
     let mut now = Time(1);
-    run(&mut [&mut leader, &mut staying, &mut leaving], &mut now, |sides| sides[0].peers.links_up() == 2);
+    run(&mut [&mut leader, &mut staying, &mut leaving], &mut now, |sides| sides[0].peers.link_count() == 2);
     let pre_vote =
         |round| PeerMessage::PreVote { view: View { round, node: NodeId(0) }, commit_index: Default::default() };
     let mut encoder = Encoder::default();
@@ -259,9 +264,7 @@ fn every_address_of_a_peers_name_is_tried() {
     let addresses_with = |name: String| BTreeMap::from([(NodeId(0), name), (NodeId(1), high_address.to_string())]);
     let mut high = PeerSide::with_host_names(1, &addresses_with(format!("localhost:{}", low_address.port())), high);
     let mut now = Time(1);
-    run(&mut [&mut low, &mut high], &mut now, |sides| {
-        sides[0].link_events(1, true) == 1 && sides[1].link_events(0, true) == 1
-    });
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_up_count(1) == 1 && sides[1].link_up_count(0) == 1);
     // A name that cannot be resolved has no effect on other links.
     let (misconfigured, _) = listener();
     let mut misconfigured =
@@ -271,7 +274,7 @@ fn every_address_of_a_peers_name_is_tried() {
         iterations += 1;
         iterations > 50
     });
-    assert_eq!(misconfigured.link_events(0, true), 0);
+    assert_eq!(misconfigured.link_up_count(0), 0);
 }
 
 #[cfg(target_os = "linux")]
@@ -287,30 +290,26 @@ fn connect_times_out_and_is_retried() {
     assert_eq!(now, start + Nanos::secs(3));
     high.run_iteration(now);
     assert_eq!(high.peers.deadline(), Some(now), "the connection attempt is retried at once");
-    run(&mut [&mut low, &mut high], &mut now, |sides| {
-        sides[0].link_events(1, true) == 1 && sides[1].link_events(0, true) == 1
-    });
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_up_count(1) == 1 && sides[1].link_up_count(0) == 1);
 }
 
 #[test]
 fn broken_link_reconnects() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_up_count(1) == 1);
     // A second connection with the peer's id replaces the first only if the node says so.
     let address = low.peers.listener().address().unwrap();
     let mut duplicate = TcpStream::connect(address).unwrap();
     duplicate.write_all(&frame(&hello(NodeId(1)))).unwrap();
     for links_lost in 0..2 {
         run(&mut [&mut low, &mut high], &mut now, |sides| matches!(sides[0].inputs.back(), Some(Input::Newcomer(_))));
-        assert_eq!(low.link_events(1, false), links_lost);
+        assert_eq!(low.link_down_count(1), links_lost);
         let Some(Input::Newcomer(hello)) = low.inputs.pop_back() else { unreachable!() };
         low.peers.respond_to_newcomer(now, (hello.node, hello.start()), None, &mut low.inputs);
     }
-    run(&mut [&mut low, &mut high], &mut now, |sides| {
-        sides[0].link_events(1, true) == 3 && sides[1].link_events(0, true) == 2
-    });
-    assert_eq!((low.link_events(1, false), high.link_events(0, false)), (2, 1));
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_up_count(1) == 3 && sides[1].link_up_count(0) == 2);
+    assert_eq!((low.link_down_count(1), high.link_down_count(0)), (2, 1));
     assert!(is_closed(&mut duplicate), "the real peer's new connection replaces the duplicate");
 }
 
@@ -318,7 +317,7 @@ fn broken_link_reconnects() {
 fn invalid_connections_to_the_peer_port_are_closed() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_up_count(1) == 1);
     let noise = [0x5a; 300];
     let no_hello = frame(&PeerMessage::PreVote { view: View::ZERO, commit_index: Default::default() });
     let own_id = frame(&hello(NodeId(0)));
@@ -333,7 +332,7 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     (0..5).for_each(|_| low.run_iteration(now));
     now = low.peers.deadline().expect("a silent connection has a handshake deadline");
     run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut silent));
-    assert_eq!((low.link_events(1, true), low.link_events(1, false)), (1, 0));
+    assert_eq!((low.link_up_count(1), low.link_down_count(1)), (1, 0));
     assert!(low.inputs.iter().all(|input| !matches!(input, Input::Peer { from, .. } if *from != NodeId(1))));
 }
 
@@ -346,12 +345,16 @@ fn links_to_non_members_are_limited() {
         let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
         socket.write_all(&frame(&hello(NodeId(id)))).unwrap();
         let is_last = id == 18;
-        run(&mut [&mut low], &mut now, |sides| {
-            if is_last { is_closed(&mut socket) } else { sides[0].link_events(id, true) == 1 }
-        });
+        run(
+            &mut [&mut low],
+            &mut now,
+            |sides| {
+                if is_last { is_closed(&mut socket) } else { sides[0].link_up_count(id) == 1 }
+            },
+        );
         sockets.push(socket);
     }
-    assert_eq!(low.link_events(18, true), 0);
+    assert_eq!(low.link_up_count(18), 0);
 }
 
 #[test]
@@ -369,13 +372,13 @@ fn unidentified_peer_gets_no_ack() {
 fn a_full_queue_drops_messages_and_keeps_the_link() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_up_count(1) == 1);
     let megabyte = [Bytes::from(vec![0; 1 << 20])];
     (0..100).for_each(|_| low.peers.send(now, NodeSet::only(NodeId(1)), &megabyte, true));
-    assert_eq!(low.peers.dropped(), 36, "64 of 100 bulk frames fit");
+    assert_eq!(low.peers.dropped_messages(), 36, "64 of 100 bulk frames fit");
     (0..100).for_each(|_| low.peers.send(now, NodeSet::only(NodeId(1)), &megabyte, false));
-    assert_eq!(low.peers.dropped(), 36 + 84, "16 of 100 control frames fit");
-    assert_eq!(low.link_events(1, false), 0);
+    assert_eq!(low.peers.dropped_messages(), 36 + 84, "16 of 100 control frames fit");
+    assert_eq!(low.link_down_count(1), 0);
 }
 
 #[test]
@@ -391,9 +394,7 @@ fn unidentified_connections_cannot_keep_a_member_out() {
         closed[..5].iter().all(|closed| *closed) && closed[5..].iter().all(|closed| !closed),
         "the oldest ones are closed"
     );
-    run(&mut [&mut low, &mut high], &mut now, |sides| {
-        sides[0].link_events(1, true) == 1 && sides[1].link_events(0, true) == 1
-    });
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_up_count(1) == 1 && sides[1].link_up_count(0) == 1);
 }
 
 #[test]

@@ -94,17 +94,17 @@ pub(super) fn respond(outcome: &Outcome, reply_format: &ReplyFormat) -> Response
                 };
                 Response::text(status, String::from_utf8_lossy(&text)).with_header("Ios-Revision", revision)
             }
-            ReplyFormat::Value => keys::value(reply),
-            ReplyFormat::Written => keys::written(*revision, reply),
+            ReplyFormat::Value => keys::read_response(reply),
+            ReplyFormat::Written => keys::write_response(*revision, reply),
         },
         Outcome::NotDone {
-            why: reason @ WhyNotDone::Refused(Rejection::Denied(Denial::NoUser | Denial::Credentials)),
+            reason: reason @ WhyNotDone::Refused(Rejection::Denied(Denial::NoUser | Denial::Credentials)),
         } => {
             // Challenge with `Bearer`. After a `Basic` challenge, a browser would cache the password and attach it to
             // all requests to this member, whichever web page makes them.
             Response::text(401, format!("not done: {reason}")).with_header("WWW-Authenticate", "Bearer")
         }
-        Outcome::NotDone { why: reason } => {
+        Outcome::NotDone { reason } => {
             let status = match reason {
                 WhyNotDone::Refused(Rejection::Invalid(_)) => 400,
                 WhyNotDone::Refused(Rejection::Denied(_)) => 403,
@@ -114,7 +114,7 @@ pub(super) fn respond(outcome: &Outcome, reply_format: &ReplyFormat) -> Response
             };
             Response::text(status, format!("not done: {reason}"))
         }
-        Outcome::Unknown { why: reason } => Response::text(
+        Outcome::Unknown { reason } => Response::text(
             504,
             format!("outcome unknown: {reason}. It may have been done or may still be done, at most once"),
         ),

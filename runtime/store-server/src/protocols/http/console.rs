@@ -5,8 +5,8 @@ use super::response::Response;
 
 /// The content security policy. The console loads scripts and styles only from this member, and sends requests only to
 /// this member. Scripts cannot turn strings into markup, and no other page may embed the console in a frame.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'; trusted-types 'none'";
 
 macro_rules! files {
@@ -46,6 +46,6 @@ pub(super) fn file(path: &str) -> Response {
     };
     Response::bytes((*text).into())
         .with_content_type(content_type)
-        .with_header("Content-Security-Policy", POLICY)
+        .with_header("Content-Security-Policy", CONTENT_SECURITY_POLICY)
         .with_header("Referrer-Policy", "same-origin")
 }

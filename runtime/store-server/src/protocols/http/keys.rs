@@ -71,7 +71,7 @@ fn check_preconditions(request: &Request<Bytes>) -> Result<(), Response> {
 }
 
 /// The response to a read.
-pub(super) fn value(reply: &Bytes) -> Response {
+pub(super) fn read_response(reply: &Bytes) -> Response {
     match first_outcome(reply) {
         Some(OperationReply::Found(found)) => match found.first() {
             Some(pair) => {
@@ -79,17 +79,17 @@ pub(super) fn value(reply: &Bytes) -> Response {
             }
             None => Response::text(404, "key not found"),
         },
-        _ => unexpected(),
+        _ => unexpected_reply_response(),
     }
 }
 
 /// The response to a write: 200 with `revision`, or 412 if the precondition failed.
-pub(super) fn written(revision: Revision, reply: &[u8]) -> Response {
+pub(super) fn write_response(revision: Revision, reply: &[u8]) -> Response {
     let is_written = match (Reply::decode(reply), first_outcome(reply)) {
         (Ok(Reply::Summary(ReplySummary::Done { succeeded })), _)
         | (_, Some(OperationReply::Branch { succeeded, .. })) => succeeded,
         (_, Some(OperationReply::Written { .. } | OperationReply::Deleted(_))) => true,
-        _ => return unexpected(),
+        _ => return unexpected_reply_response(),
     };
     match is_written {
         true => Response::text(200, "OK").with_header("Ios-Revision", revision),
@@ -106,7 +106,7 @@ fn first_outcome(reply: &[u8]) -> Option<OperationReply<'_>> {
 
 /// The HTTP response to an unexpected reply of the store. The requests made here never get such a reply, because every
 /// stored value fits into a single reply.
-fn unexpected() -> Response {
+fn unexpected_reply_response() -> Response {
     Response::text(500, "the store's reply does not match the request")
 }
 

@@ -6,8 +6,8 @@ use iosdb_core::{
     message::{Certificate, Report, Utilization},
 };
 use iosdb_server::{
-    Silence,
-    overview::{Load, Loads, Overview, OverviewReply, Rate},
+    NoReplyReason,
+    overview::{Load, Overview, OverviewReply, Rate, TimelinePoint},
 };
 use serde_json::{Map, Value, json};
 
@@ -47,11 +47,12 @@ fn member(overview: &Overview, node: NodeId) -> Value {
         |reason| json!({"name": name, "address": address, "member_role": role, "zone": zone, "silence": reason});
     let OverviewReply { report: Report { status, host, scrub, .. }, load } = match &overview.members[&node] {
         Ok(reply) => reply,
-        Err(Silence::NoLink) => return silent("no link"),
-        Err(Silence::Timeout | Silence::StalePermissions) => return silent("no answer"),
-        Err(Silence::OtherVersion) => return silent("other version"),
+        Err(NoReplyReason::NoLink) => return silent("no link"),
+        Err(NoReplyReason::Timeout | NoReplyReason::StalePermissions) => return silent("no answer"),
+        Err(NoReplyReason::OtherVersion) => return silent("other version"),
     };
-    let scrub = scrub.age.map(|age| json!({"passes": scrub.passes, "age_ms": age.0 / 1_000_000, "found": scrub.found}));
+    let scrub =
+        scrub.age.map(|age| json!({"passes": scrub.passes, "age_ms": age.0 / 1_000_000, "found": scrub.corrupt_files}));
     let highest_commit = overview.members.values().flatten().map(|other| other.report.status.commit_index.0).max();
     json!({
         "name": name,
@@ -83,7 +84,7 @@ fn certificates(node: NodeId, own: &Certificate) -> Vec<Value> {
 }
 
 /// One point of the timeline: the cluster's total reads and writes at one point in time, and the memory of each member.
-fn timeline_point(Loads { unix_ns, by_member }: &Loads) -> Value {
+fn timeline_point(TimelinePoint { unix_ns, by_member }: &TimelinePoint) -> Value {
     let total = |select: fn(&Load) -> Rate| {
         let rates = by_member.iter().map(|(_, load)| select(load));
         let per_second: f64 = rates.clone().map(|rate| rate.per_second).sum();

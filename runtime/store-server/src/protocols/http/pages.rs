@@ -107,7 +107,7 @@ pub(super) fn route(
 fn check_scope(scope: Scope) -> Result<(), Response> {
     match scope {
         Scope::Full => Ok(()),
-        Scope::Surplus => Err(Response::text(503, "not done: too many clients are connected; try again")),
+        Scope::OverLimit => Err(Response::text(503, "not done: too many clients are connected; try again")),
         Scope::Monitoring => {
             Err(Response::text(403, "this address serves only health checks and metrics; use the `client` address"))
         }

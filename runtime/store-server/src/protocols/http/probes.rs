@@ -15,12 +15,12 @@ const NON_LEARNER: &str = "non_learner";
 
 /// The name of the etcd check whose group includes `check`. A running member can serve serializable reads unless it is
 /// quarantined.
-fn group(check: &Check, report: &Report) -> Option<&'static str> {
+fn etcd_check_group(check: &Check, report: &Report) -> Option<&'static str> {
     let status = &report.status;
     match check.name {
         "running" if status.role == ReportedRole::Quarantined => Some(SERIALIZABLE_READ),
         "running" if status.role == ReportedRole::Learner => Some(NON_LEARNER),
-        "caught-up" if status.log_incomplete || status.unknown > 0 => Some(DATA_CORRUPTION),
+        "caught-up" if status.log_incomplete || status.unreadable_entries > 0 => Some(DATA_CORRUPTION),
         "writable" => None,
         _ => Some(LINEARIZABLE_READ),
     }
@@ -42,8 +42,9 @@ pub(super) fn is_excluded(uri: &Uri, name: &str) -> bool {
 
 /// The readiness checks, minus those that the query excludes by name or by group.
 pub(super) fn included_checks(uri: &Uri, report: &Report) -> Vec<Check> {
-    let is_included =
-        |check: &Check| !group(check, report).into_iter().chain([check.name]).any(|name| is_excluded(uri, name));
+    let is_included = |check: &Check| {
+        !etcd_check_group(check, report).into_iter().chain([check.name]).any(|name| is_excluded(uri, name))
+    };
     checks::readiness(report).into_iter().filter(is_included).collect()
 }
 
@@ -55,7 +56,7 @@ pub(super) fn is_subpath(path: &str, page: &str) -> bool {
 pub(super) fn readyz(uri: &Uri, report: &Report) -> Response {
     let etcd_checks = |ios_checks: &[Check]| {
         [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER].map(|name| {
-            let mut in_group = ios_checks.iter().filter(|check| group(check, report) == Some(name));
+            let mut in_group = ios_checks.iter().filter(|check| etcd_check_group(check, report) == Some(name));
             Check { name, failure: in_group.find_map(|check| check.failure.clone()) }
         })
     };

@@ -102,8 +102,8 @@ impl Router {
     }
 
     /// Updates this thread's part of the metrics.
-    pub(crate) fn publish(&self, gateway: &Gateway) {
-        self.metrics.publish(self.thread, gateway);
+    pub(crate) fn publish_metrics(&self, gateway: &Gateway) {
+        self.metrics.publish_metrics(self.thread, gateway);
     }
 
     /// Responds to the waiting requests for pages: health, readiness, metrics and the overview.

@@ -253,7 +253,7 @@ fn probes_accept_the_check_names_and_parameters_of_etcd() {
     assert_eq!(fixture.get("/livez?verbose&exclude=serializable_read").1, "ok\n");
     assert_eq!(fixture.get("/readyz/non_learner?verbose").1, "[+]non_learner ok\nok\n");
     fixture.status.role = ReportedRole::Learner;
-    fixture.status.unknown = 1;
+    fixture.status.unreadable_entries = 1;
     fixture.lag = None;
     assert_eq!((fixture.get("/readyz/non_learner").0, fixture.get("/readyz/data_corruption").0), (503, 503));
 }
@@ -282,7 +282,7 @@ fn a_follower_passes_a_leader_read_to_its_node() {
 #[test]
 fn metrics_show_the_status_of_the_node() {
     let mut fixture = fixture_with_connections(CONNECTIONS);
-    fixture.count_node_event(&NodeEvent::Whole);
+    fixture.count_node_event(&NodeEvent::LogRepaired);
     let (_, page) = fixture.get("/metrics");
     let samples: BTreeMap<&str, &str> =
         page.lines().filter(|line| !line.starts_with('#')).map(|line| line.rsplit_once(' ').unwrap()).collect();

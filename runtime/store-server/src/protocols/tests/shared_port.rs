@@ -214,10 +214,10 @@ fn complete_http_head_or_http2_preface_identifies_a_connection() {
 fn connection_above_the_limit_evicts_an_idle_connection() {
     let mut fixture = fixture_with_connections(1);
     let (mut idle, _) = exchange(&mut fixture, KEEP_ALIVE, 99);
-    let mut surplus = fixture.connect();
+    let mut over_limit = fixture.connect();
     fixture.run_until(|fixture| fixture.connection_count() == 2);
     fixture.now = fixture.now + Nanos::secs(2);
-    surplus.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
+    over_limit.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
     fixture.run_until(|fixture| !fixture.inputs.is_empty() && is_closed(&mut idle));
 }
 
@@ -244,7 +244,7 @@ fn stream_that_exhausts_memory_is_aborted_but_its_connection_survives() {
     assert!(!is_closed(&mut socket));
     assert!(!fixture.memory().exceeds(100), "{:?}", fixture.memory());
     assert_eq!(fixture.rejections().out_of_memory, 0);
-    assert!(fixture.has_call(), "the other call stays");
+    assert!(fixture.has_active_call(), "the other call stays");
     assert!(fixture.get("/metrics").1.contains("ios_limit_refusals_total{limit=\"clients_memory\"} 1\n"));
 }
 
