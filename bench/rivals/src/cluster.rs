@@ -3,7 +3,7 @@
 
 use crate::{
     BoxError, etcd, ios,
-    load::{Load, Meter, Metrics, RequestKind, fill, measure, probe},
+    load::{Load, Meter, Metrics, RequestKind, measure, probe, write_all_keys},
     network::{Members, Network},
     servers::{Servers, free_address},
     systems::{System, ZOOKEEPER_JAR},
@@ -68,7 +68,7 @@ impl Cluster {
             }
             System::IosAsEtcd | System::Etcd => {
                 let (title, members) = start_etcd_api(system, &mut servers, paths).await?;
-                let leader = await_leader(&mut servers, &members).await?;
+                let leader = wait_for_leader(&mut servers, &members).await?;
                 (title, Target::Etcd(if leader_only { vec![leader] } else { members.into() }))
             }
             System::ZooKeeper => start_zookeeper(&mut servers, leader_only).await?,
@@ -80,7 +80,7 @@ impl Cluster {
             let run_connection = |kind, clients, meter| target.clone().run_connection(number, kind, clients, meter);
             servers.wait_for(async || probe(run_connection).await.ok()).await?;
         }
-        fill(|kind, clients, meter| target.clone().run_connection(0, kind, clients, meter)).await?;
+        write_all_keys(|kind, clients, meter| target.clone().run_connection(0, kind, clients, meter)).await?;
         let cluster = Self { title, servers, clients: Clients::Builtin(target) };
         if system == System::ZooKeeper {
             for (load, duration) in JIT_WARM_UP {
@@ -138,7 +138,7 @@ pub async fn start_etcd_api(
 }
 
 pub async fn etcd_title() -> Result<String, BoxError> {
-    Ok(format!("etcd {}", version("etcd", "Version: ").await?))
+    Ok(format!("etcd {}", binary_version("etcd", "Version: ").await?))
 }
 
 /// Starts three members of etcd, and does not wait for them.
@@ -167,7 +167,7 @@ pub async fn spawn_etcd(servers: &mut Servers, network: &mut Network) -> Result<
 }
 
 /// Waits until one of these members is the leader, and returns its address. The members must speak the etcd protocol.
-pub async fn await_leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, BoxError> {
+pub async fn wait_for_leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, BoxError> {
     let leader = servers.wait_for(async || {
         for member in members {
             if etcd::is_leader(*member).await.unwrap_or(false) {
@@ -207,7 +207,7 @@ async fn start_zookeeper(servers: &mut Servers, leader_only: bool) -> Result<(St
     }
     let leader = servers.wait_for(async || {
         for (_, client_address, ..) in &members {
-            let reply = exchange(*client_address, "srvr").await.unwrap_or_default();
+            let reply = send_and_read_to_end(*client_address, "srvr").await.unwrap_or_default();
             if reply.contains("Mode: leader") {
                 return Some((*client_address, reply));
             }
@@ -223,7 +223,7 @@ async fn start_zookeeper(servers: &mut Servers, leader_only: bool) -> Result<(St
 }
 
 /// Sends `request`, and reads the response until the member closes the connection.
-pub async fn exchange(member: SocketAddr, request: &str) -> Result<String, BoxError> {
+pub async fn send_and_read_to_end(member: SocketAddr, request: &str) -> Result<String, BoxError> {
     let mut stream = TcpStream::connect(member).await?;
     stream.write_all(request.as_bytes()).await?;
     let mut reply = String::new();
@@ -239,7 +239,7 @@ async fn start_redis(servers: &mut Servers) -> Result<(String, Target), BoxError
     // No snapshots and no log rewrites during the measurement.
     command.extend(["--save", "", "--auto-aof-rewrite-percentage", "0"]);
     servers.start(&command)?;
-    let version = version("redis-server", "v=").await?;
+    let version = binary_version("redis-server", "v=").await?;
     Ok((format!("Redis {version}, one node"), Target::Redis(address)))
 }
 
@@ -263,7 +263,7 @@ async fn start_floor(servers: &mut Servers) -> Result<(String, Target), BoxError
 }
 
 /// Runs `binary --version`, and returns the word that follows `marker` in the output.
-async fn version(binary: &str, marker: &str) -> Result<String, BoxError> {
+async fn binary_version(binary: &str, marker: &str) -> Result<String, BoxError> {
     let output = Command::new(binary).arg("--version").output().await;
     let output = output.map_err(|error| format!("cannot run {binary}: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout);

@@ -34,7 +34,7 @@ const LISTENER_TOKEN: u64 = u64::MAX;
 
 /// Runs a follower, which logs and acknowledges the leader's batches. After the leader disconnects, another leader
 /// can connect.
-pub fn follow(listen: SocketAddr, log: &Path) -> Result<(), BoxError> {
+pub fn run_follower(listen: SocketAddr, log: &Path) -> Result<(), BoxError> {
     let mut log = Log::create(log)?;
     let listener = TcpListener::bind(listen)?;
     let mut batch = Vec::new();
@@ -60,7 +60,7 @@ fn is_read_complete(read: std::io::Result<()>) -> std::io::Result<bool> {
 }
 
 /// Runs the leader, which serves clients on `listen` and replicates to `followers`.
-pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<(), BoxError> {
+pub fn run_leader(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<(), BoxError> {
     let mut log = Log::create(log)?;
     let mut followers = followers.iter().map(|address| Follower::connect(*address)).collect::<Result<Vec<_>, _>>()?;
     let mut clients = Clients::listen(listen)?;

@@ -22,7 +22,7 @@ pub struct Bench {
 pub async fn start(servers: &mut Servers, binary: &Path, preset: &str) -> Result<Bench, BoxError> {
     let members = spawn(servers, binary, preset, &mut Network::default()).await?;
     let endpoints = members.native.map(|client| client.to_string()).join(",");
-    let bench = Bench { binary: absolute(binary)?, endpoints, etcd: members.etcd };
+    let bench = Bench { binary: absolute_path(binary)?, endpoints, etcd: members.etcd };
     let first_put = ["put", "ready", "yes", "--timeout", "1s", "--endpoints", &bench.endpoints];
     servers.wait_for(async || run_ios(&bench.binary, &first_put).await.ok()).await?;
     Ok(bench)
@@ -36,7 +36,7 @@ pub async fn spawn(
     preset: &str,
     network: &mut Network,
 ) -> Result<Members, BoxError> {
-    let binary = absolute(binary)?;
+    let binary = absolute_path(binary)?;
     let example = run_ios(&binary, &["config", "example", "--preset", preset]).await?;
     let mut configuration = example.split("[[member]]").next().unwrap_or_default().to_owned();
     let members = [0, 1, 2].map(|id| (id, free_address(), free_address()));
@@ -61,9 +61,9 @@ pub async fn spawn(
 
 /// Makes certificates for three members on loopback, for root and for `user`.
 pub async fn issue_certificates(binary: &Path, user: &str) -> Result<Certificates, BoxError> {
-    let binary = absolute(binary)?;
+    let binary = absolute_path(binary)?;
     let dir = tempfile::tempdir()?;
-    let root = absolute(dir.path())?;
+    let root = absolute_path(dir.path())?;
     let file = format!("{root}/ios.toml");
     let directory = format!("{root}/tls");
     let member = |id| format!("[[member]]\nid = {id}\npeer = \"127.0.0.1:710{id}\"\nclient = \"127.0.0.1:720{id}\"\n");
@@ -73,7 +73,7 @@ pub async fn issue_certificates(binary: &Path, user: &str) -> Result<Certificate
     Ok(Certificates { dir, ios_settings })
 }
 
-fn absolute(path: &Path) -> Result<String, BoxError> {
+fn absolute_path(path: &Path) -> Result<String, BoxError> {
     let path = path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(path.to_str().ok_or_else(|| format!("{} is not UTF-8", path.display()))?.to_owned())
 }

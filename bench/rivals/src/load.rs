@@ -152,7 +152,7 @@ pub async fn probe<P: Future<Output = Result<(), BoxError>>>(
 }
 
 /// Writes every key once.
-pub async fn fill<P: Future<Output = Result<(), BoxError>>>(
+pub async fn write_all_keys<P: Future<Output = Result<(), BoxError>>>(
     run_connection: impl Fn(RequestKind, u32, Meter) -> P,
 ) -> Result<(), BoxError> {
     run_connection(RequestKind::Fill, FILL_CLIENTS, Meter::new(0..KEYS, Instant::now(), Duration::ZERO)).await

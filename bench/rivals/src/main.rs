@@ -44,8 +44,8 @@ enum Command {
 fn main() -> ExitCode {
     let outcome = match Command::parse() {
         Command::Compare(options) => compare_until_interrupted(*options),
-        Command::Floor { listen, log, followers } if followers.is_empty() => floor::follow(listen, &log),
-        Command::Floor { listen, log, followers } => floor::lead(listen, &followers, &log),
+        Command::Floor { listen, log, followers } if followers.is_empty() => floor::run_follower(listen, &log),
+        Command::Floor { listen, log, followers } => floor::run_leader(listen, &followers, &log),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

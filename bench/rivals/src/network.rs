@@ -16,7 +16,7 @@ use tokio::{net::TcpListener, task::JoinSet, time::Instant};
 const CHUNKS_MAX: usize = 4096;
 
 /// By how many nanoseconds the relays have exceeded their delay.
-static LATENESS: LazyLock<Mutex<Histogram<u64>>> = LazyLock::new(|| Mutex::new(latency_histogram()));
+static RELAY_LATENESS: LazyLock<Mutex<Histogram<u64>>> = LazyLock::new(|| Mutex::new(latency_histogram()));
 
 /// Three members that were started, in the order of their processes.
 pub struct Members {
@@ -54,7 +54,7 @@ impl Network {
 
 /// The median and the 99th percentile of the milliseconds by which relays were late, if there were any relays.
 pub fn lateness_ms() -> Option<[f64; 2]> {
-    let lateness = LATENESS.lock().expect("no thread panics while it holds this lock");
+    let lateness = RELAY_LATENESS.lock().expect("no thread panics while it holds this lock");
     (!lateness.is_empty()).then(|| [0.5, 0.99].map(|quantile| lateness.value_at_quantile(quantile) as f64 / 1e6))
 }
 
@@ -89,7 +89,7 @@ fn copy_with_delay(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> i
             thread::sleep(due_at.duration_since(Instant::now()));
             let lateness = due_at.elapsed().as_nanos() as u64;
             to.write_all(&chunk)?;
-            LATENESS.lock().expect("no thread panics while it holds this lock").saturating_record(lateness);
+            RELAY_LATENESS.lock().expect("no thread panics while it holds this lock").saturating_record(lateness);
         }
         to.shutdown(Shutdown::Write)
     });
@@ -106,7 +106,7 @@ pub struct Certificates {
 
 impl Certificates {
     /// The paths of the authority's certificate, the user's certificate, and its key.
-    pub fn of_user(&self, user: &str) -> [String; 3] {
+    pub fn user_tls_files(&self, user: &str) -> [String; 3] {
         ["trust/ca.crt", &format!("users/{user}.crt"), &format!("users/{user}.key")].map(|name| self.path(name))
     }
 

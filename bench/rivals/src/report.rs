@@ -72,11 +72,11 @@ pub fn legend(rounds: u32, seconds: u64, reference: &str) -> String {
     format!(
         "Medians of {rounds} rounds of {seconds} s each. In brackets: the ratio to \"{reference}\" in the same round. \
          Times and bytes are for one operation. {}",
-        machine()
+        describe_machine()
     )
 }
 
-pub fn machine() -> String {
+pub fn describe_machine() -> String {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let names: Vec<&str> = cpuinfo.lines().filter(|line| line.starts_with("model name")).collect();
     let name = names.first().and_then(|line| line.split_once(": ")).map_or("unknown model", |(_, name)| name);

@@ -46,12 +46,18 @@ pub struct Usage {
 }
 
 impl Usage {
-    fn plus(self, process: &Child) -> Result<Self, BoxError> {
+    fn plus_process(self, process: &Child) -> Result<Self, BoxError> {
         Ok(Self {
             cpu_us: self.cpu_us + cpu_time_us(&process.id().to_string())?,
             written_bytes: self.written_bytes + proc_field(process, "io", "write_bytes:").unwrap_or(0),
         })
     }
+}
+
+#[derive(Clone, Copy)]
+pub struct ResidentMemory {
+    pub current_bytes: u64,
+    pub peak_bytes: u64,
 }
 
 impl Servers {
@@ -90,15 +96,16 @@ impl Servers {
 
     /// Starts a killed process again, with the same command and data.
     pub fn restart(&mut self, number: usize) -> Result<(), BoxError> {
-        self.usage_of_killed = self.usage_of_killed.plus(&self.processes[number])?;
+        self.usage_of_killed = self.usage_of_killed.plus_process(&self.processes[number])?;
         self.processes[number].wait()?;
         self.processes[number] = self.commands[number].spawn()?;
         Ok(())
     }
 
-    /// The current and the highest resident memory of a process, in bytes. Zero while it is dead.
-    pub fn memory(&self, number: usize) -> [u64; 2] {
-        ["VmRSS:", "VmHWM:"].map(|name| proc_field(&self.processes[number], "status", name).unwrap_or(0) * 1024)
+    /// The resident memory of a process. Zero while it is dead.
+    pub fn memory(&self, number: usize) -> ResidentMemory {
+        let bytes = |name| proc_field(&self.processes[number], "status", name).unwrap_or(0) * 1024;
+        ResidentMemory { current_bytes: bytes("VmRSS:"), peak_bytes: bytes("VmHWM:") }
     }
 
     /// The last lines of the output of a process, newest first.
@@ -137,7 +144,7 @@ impl Servers {
 
     /// The cumulative resource usage of all processes.
     pub fn usage(&self) -> Result<Usage, BoxError> {
-        self.processes.iter().try_fold(self.usage_of_killed, Usage::plus)
+        self.processes.iter().try_fold(self.usage_of_killed, Usage::plus_process)
     }
 }
 
@@ -161,7 +168,7 @@ impl Drop for Servers {
 /// CPU time of one process in microseconds. `pid` is a number or `self`.
 pub fn cpu_time_us(pid: &str) -> Result<u64, BoxError> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    Ok(ticks(&stat).ok_or("/proc/PID/stat has an unexpected format")? * TICK_US)
+    Ok(parse_cpu_ticks(&stat).ok_or("/proc/PID/stat has an unexpected format")? * TICK_US)
 }
 
 /// The number after `name` in a file of `/proc/PID`.
@@ -175,7 +182,7 @@ pub fn number_after(text: &str, name: &str) -> Option<u64> {
     lines.find_map(|mut words| words.next().filter(|word| *word == name).and(words.next()))?.parse().ok()
 }
 
-fn ticks(stat: &str) -> Option<u64> {
+fn parse_cpu_ticks(stat: &str) -> Option<u64> {
     // The second field is a name in parentheses and may contain anything. `utime` and `stime` are fields 14 and 15.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
@@ -213,6 +220,6 @@ mod tests {
     #[test]
     fn stat_parser_accepts_any_process_name() {
         let stat = "77 (a (strange) name) S 1 77 77 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 100 0 0";
-        assert_eq!(ticks(stat), Some(300));
+        assert_eq!(parse_cpu_ticks(stat), Some(300));
     }
 }

@@ -28,7 +28,7 @@ pub fn config(node: u8, member_count: u8, seal: Seal) -> NodeConfig {
 }
 
 /// Creates a cluster whose disks are formatted and whose nodes have not started.
-pub fn formatted(member_count: u8, seal: Seal) -> Cluster {
+pub fn formatted_cluster(member_count: u8, seal: Seal) -> Cluster {
     let NodeConfig { configuration, options, .. } = config(0, member_count, seal);
     Cluster::formatted(configuration, options, Store::default(), SentMessages::default())
 }

@@ -13,8 +13,8 @@
 //! The checksums of each frame are corrected before decoding. A frame that still does not decode is ignored.
 
 use crate::{
-    cluster::{Cluster, advance_time, config, formatted},
-    frame::with_checksums,
+    cluster::{Cluster, advance_time, config, formatted_cluster},
+    frame::with_repaired_checksums,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -36,7 +36,7 @@ const CLIENT: ConnectionId = ConnectionId(1);
 /// example because a peer lies about commits or a disk operation fails.
 pub fn conversation(bytes: &[u8]) {
     let Some((role, mut rest)) = bytes.split_first() else { return };
-    let (id, others) = roles(*role);
+    let (id, others) = select_node(*role);
     let mut cluster = fixture().single_node_clusters[usize::from(id.0)].clone();
     while let Some((step, after)) = rest.split_first() {
         rest = after;
@@ -45,7 +45,7 @@ pub fn conversation(bytes: &[u8]) {
                 take_frame(&mut rest).map(|message| Input::Peer { from: others[usize::from(step % 2)], message })
             }
             0x80..0xc0 => take_frame(&mut rest).map(|request| Input::Client { connection: CLIENT, request }),
-            0xc0..0xe0 => cluster.perform_disk(id),
+            0xc0..0xe0 => cluster.perform_disk_operation(id),
             0xe0..0xf0 => {
                 advance_time(&mut cluster, id);
                 None
@@ -62,14 +62,14 @@ pub fn conversation(bytes: &[u8]) {
 }
 
 /// The node that the first byte of an input selects, and the two others.
-fn roles(role: u8) -> (NodeId, [NodeId; 2]) {
+fn select_node(role: u8) -> (NodeId, [NodeId; 2]) {
     if role.is_multiple_of(2) { (LEADER, [FOLLOWER, OTHER_FOLLOWER]) } else { (FOLLOWER, [LEADER, OTHER_FOLLOWER]) }
 }
 
 /// Removes one frame from the front of `rest` and decodes it. The frame's length fields determine how many bytes are
 /// removed.
 fn take_frame<M: Framed>(rest: &mut &[u8]) -> Option<M> {
-    let frame = with_checksums::<M>(rest);
+    let frame = with_repaired_checksums::<M>(rest);
     *rest = &rest[frame.len().min(rest.len())..];
     decode_frame::<M>(&Bytes::from(frame)).ok()
 }
@@ -86,7 +86,7 @@ struct Fixture {
 fn fixture() -> &'static Fixture {
     static FIXTURE: OnceLock<Fixture> = OnceLock::new();
     FIXTURE.get_or_init(|| {
-        let mut cluster = formatted(MEMBERS, Seal::Lazy);
+        let mut cluster = formatted_cluster(MEMBERS, Seal::Lazy);
         cluster.start_all();
         assert!(cluster.elect(LEADER));
         let session = cluster.register(LEADER);
@@ -96,7 +96,7 @@ fn fixture() -> &'static Fixture {
         cluster.observer.0.clear();
         let single_node_clusters = [0, 1].map(|role| {
             let mut isolated = cluster.clone();
-            roles(role).1.into_iter().for_each(|other| isolated.replace_disk(other, []));
+            select_node(role).1.into_iter().for_each(|other| isolated.replace_disk(other, []));
             isolated
         });
         Fixture { cluster, session, single_node_clusters }
@@ -204,7 +204,7 @@ fn record_inputs(run: impl FnOnce(&mut Cluster)) -> [Vec<u8>; 2] {
     let mut cluster = fixture().cluster.clone();
     run(&mut cluster);
     [0, 1].map(|role| {
-        let (id, others) = roles(role);
+        let (id, others) = select_node(role);
         let mut input = vec![role];
         for envelope in cluster.observer.0.iter().filter(|envelope| envelope.to == id).take(SAMPLE_MESSAGES_MAX) {
             input.push(u8::from(envelope.from == others[1]));
@@ -260,7 +260,7 @@ mod tests {
     }
 
     /// A copy of the frame in which `number` replaces the varint at `offset` in the header.
-    fn with_number(frame: &[u8], offset: usize, number: u64) -> Option<Vec<u8>> {
+    fn with_replaced_varint(frame: &[u8], offset: usize, number: u64) -> Option<Vec<u8>> {
         let header_len = u32::from_le_bytes(frame[4..8].try_into().expect("four bytes")) as usize;
         let (header, payload) = frame[HEAD_LEN..].split_at(header_len);
         let old_len = 1 + header[offset..].iter().position(|byte| *byte < 0x80)?;
@@ -286,8 +286,8 @@ mod tests {
         for (role, step, frame) in frames() {
             let header_len = u32::from_le_bytes(frame[4..8].try_into().expect("four bytes")) as usize;
             for (offset, value) in (0..header_len).flat_map(|offset| boundary_values.map(|value| (offset, value))) {
-                let Some(changed) = with_number(&frame, offset, value) else { continue };
-                let repaired = with_checksums::<PeerMessage>(&changed);
+                let Some(changed) = with_replaced_varint(&frame, offset, value) else { continue };
+                let repaired = with_repaired_checksums::<PeerMessage>(&changed);
                 decoded += usize::from(decode_frame::<PeerMessage>(&Bytes::from(repaired)).is_ok());
                 let wait = vec![0xe0; 4];
                 let input = [&[role, step], changed.as_slice(), &wait, &[step], &frame, &wait].concat();

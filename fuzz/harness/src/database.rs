@@ -1,7 +1,8 @@
 //! Fuzzes the readers of etcd's database and WAL files.
 //!
 //! These files consist mostly of zeros, on which mutations would be wasted. So an input is run-length encoded: the byte
-//! [`RUN`] followed by a count stands for that many 8-byte words of zeros, or for the byte itself if the count is 0.
+//! [`RUN_MARKER`] followed by a count stands for that many 8-byte words of zeros, or for the byte itself if the
+//! count is 0.
 
 use crate::snapshot::{empty_machine, take_snapshot};
 use iosdb_core::{
@@ -13,12 +14,12 @@ use iosdb_gateway::database::{Database, DatabaseError, State, Wal, Writer};
 use iosdb_store::{Metadata, Pair, Store, auth::AuthRequest, files::backup::Head};
 use std::io::Cursor;
 
-const RUN: u8 = 0xfd;
+const RUN_MARKER: u8 = 0xfd;
 
 /// The readers must not panic on any file. A state that was imported from etcd must survive an export and a second
 /// import, and must pass the store's audit.
 pub fn etcd_database(input: &[u8]) {
-    let file = expand(input);
+    let file = run_length_decode(input);
     _ = Wal::default().read(&file[..]);
     let Ok(State { mut machine, origin }) = read(&file) else { return };
     if origin.is_none() {
@@ -47,11 +48,11 @@ fn write(machine: &mut Machine<Store>) -> Vec<u8> {
 }
 
 /// Decodes the run-length encoding of an input.
-fn expand(input: &[u8]) -> Vec<u8> {
+fn run_length_decode(input: &[u8]) -> Vec<u8> {
     let mut file = Vec::new();
     let mut bytes = input.iter().copied();
     while let Some(byte) = bytes.next() {
-        match (byte == RUN).then(|| bytes.next()).flatten() {
+        match (byte == RUN_MARKER).then(|| bytes.next()).flatten() {
             None | Some(0) => file.push(byte),
             Some(words) => file.extend(vec![0; 8 * usize::from(words)]),
         }
@@ -61,11 +62,11 @@ fn expand(input: &[u8]) -> Vec<u8> {
 }
 
 /// The inverse of [`expand`].
-fn compress(mut file: &[u8]) -> Vec<u8> {
+fn run_length_encode(mut file: &[u8]) -> Vec<u8> {
     let mut input = Vec::new();
     while let Some(&byte) = file.first() {
         let words = file.iter().take(8 * 255).take_while(|byte| **byte == 0).count() / 8;
-        input.extend(if words > 0 || byte == RUN { vec![RUN, words as u8] } else { vec![byte] });
+        input.extend(if words > 0 || byte == RUN_MARKER { vec![RUN_MARKER, words as u8] } else { vec![byte] });
         file = &file[(8 * words).max(1)..];
     }
     input
@@ -83,7 +84,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         let metadata = Metadata { created: Revision(2), modified: revision, version: 3, lease };
         store.load_entry(Pair { key, value: &[0; 12_000], metadata }, &Default::default()).expect("a valid entry");
     }
-    vec![("empty", compress(&write(&mut empty_machine()))), ("full", compress(&write(&mut machine)))]
+    vec![("empty", run_length_encode(&write(&mut empty_machine()))), ("full", run_length_encode(&write(&mut machine)))]
 }
 
 #[cfg(test)]
@@ -92,11 +93,11 @@ mod tests {
 
     #[test]
     fn the_corpus_is_valid() {
-        assert!(samples().iter().all(|(_, input)| read(&expand(input)).unwrap().origin.is_some()));
-        let state = read(&expand(include_bytes!("../../corpus/etcd_database/real_database"))).unwrap();
+        assert!(samples().iter().all(|(_, input)| read(&run_length_decode(input)).unwrap().origin.is_some()));
+        let state = read(&run_length_decode(include_bytes!("../../corpus/etcd_database/real_database"))).unwrap();
         assert_eq!((state.machine.service().len(), state.machine.service().leases().count()), (7, 1));
         let mut wal = Wal::default();
-        wal.read(&expand(include_bytes!("../../corpus/etcd_database/real_wal"))[..]).unwrap();
+        wal.read(&run_length_decode(include_bytes!("../../corpus/etcd_database/real_wal"))[..]).unwrap();
         assert_eq!((wal.last_request, wal.initial_cluster.len()), (wal.last_index, 1));
     }
 }

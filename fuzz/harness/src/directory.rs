@@ -35,7 +35,7 @@ impl Directory {
     /// Decodes an input.
     pub fn decode(input: &[u8]) -> Self {
         let mut directory = Directory::default();
-        let mut steps = Steps { rest: input };
+        let mut steps = StepReader { rest: input };
         let mut current_file = None;
         while let Some(kind) = steps.take(1) {
             if directory.apply_step(kind[0], &mut steps, &mut current_file).is_none() {
@@ -45,7 +45,7 @@ impl Directory {
         directory
     }
 
-    fn apply_step(&mut self, kind: u8, steps: &mut Steps<'_>, current_file: &mut Option<FileId>) -> Option<()> {
+    fn apply_step(&mut self, kind: u8, steps: &mut StepReader<'_>, current_file: &mut Option<FileId>) -> Option<()> {
         if kind == 0 {
             let id = file_id(steps.take(1)?[0]);
             let size = steps.take_u32()?.min(FILE_BYTES_MAX);
@@ -194,11 +194,11 @@ fn non_zero_ranges(bytes: &[u8]) -> Vec<Range<usize>> {
 }
 
 /// A reader for the part of an input that is not decoded yet.
-struct Steps<'a> {
+struct StepReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Steps<'a> {
+impl<'a> StepReader<'a> {
     fn take(&mut self, length: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.rest.split_at_checked(length)?;
         self.rest = rest;

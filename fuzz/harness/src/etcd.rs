@@ -44,7 +44,7 @@ pub fn etcd_connection(bytes: &[u8]) {
             if let Input::Client { connection, request } = input
                 && let Some(response) = respond(&mut store, Index(iteration as u64), request)
             {
-                gateway.node_responded(Time(1), connection, response);
+                gateway.on_node_response(Time(1), connection, response);
             }
         }
     }
@@ -96,13 +96,13 @@ fn member_status(revision: Revision) -> MemberStatus {
         reachable: vec![NodeId(0)],
         commit_index: last,
         applied: last,
-        last,
+        last_index: last,
         revision,
         state_hash: 0,
         sessions: 0,
         log_time: Time(1),
-        time_of_day: Default::default(),
-        unknown: 0,
+        wall_clock_time: Default::default(),
+        unreadable_entries: 0,
         log_incomplete: false,
         timeout: Nanos::millis(500),
     };

@@ -10,7 +10,7 @@ use iosdb_core::{
         Promise, PromiseEntry, Quarantine, ReadMode, Rejection, ReportedRole, RequestKey, Status, Unknown,
     },
     wire::{
-        Chunk, Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Received, SmallPayloads, VERSION,
+        Chunk, Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, PayloadArena, Received, VERSION,
         checksum, decode_frame,
     },
 };
@@ -22,7 +22,7 @@ pub fn peer_frame(bytes: &[u8]) {
     check_metadata(bytes);
     // A link between peers carries plain frames, and bulk data that is split into chunks. So the link reader gets two
     // streams: the raw input, and a chunk header followed by two repaired copies of the input's first frame.
-    let frame = with_checksums::<PeerMessage>(bytes);
+    let frame = with_repaired_checksums::<PeerMessage>(bytes);
     let chunk = Chunk { frame: Some(()), range: 0..frame.len(), is_last: true, wants_ack: true, has_backlog: false };
     for stream in [bytes, &[&chunk.head()[..], &frame, &frame].concat()] {
         let part_len = 1 + stream.last().map_or(0, |byte| usize::from(*byte));
@@ -40,7 +40,7 @@ fn check_metadata(bytes: &[u8]) {
 
 fn read_link<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<Result<Received, FrameError>> {
     let mut reader = LinkReader::default();
-    let mut payloads = SmallPayloads::default();
+    let mut payloads = PayloadArena::default();
     let mut events = Vec::new();
     for mut part in parts {
         while let Some(event) = reader.read(&mut part, &mut payloads).transpose() {
@@ -63,7 +63,7 @@ fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     check_stream::<M>(bytes);
     // Checksums reject almost every change to a frame, so the message decoder would rarely run. A copy with repaired
     // checksums does reach that decoder.
-    let repaired = with_checksums::<M>(bytes);
+    let repaired = with_repaired_checksums::<M>(bytes);
     check_stream::<M>(&repaired);
     if let Ok(message) = decode_frame::<M>(&Bytes::from(repaired)) {
         let encoded = Encoder::default().encode(&message).map(|chunks| Bytes::from(chunks.concat()));
@@ -74,15 +74,15 @@ fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
 
 /// The bytes must produce the same messages and the same error, no matter how they are split into reads.
 fn check_stream<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
-    let whole = read_all::<M>([bytes]);
+    let unsplit_result = read_all::<M>([bytes]);
     let part_len = 1 + bytes.last().map_or(0, |byte| usize::from(*byte));
     let parts = read_all::<M>(bytes.chunks(part_len));
-    assert_eq!(whole, parts, "cut into parts of {part_len} bytes");
+    assert_eq!(unsplit_result, parts, "cut into parts of {part_len} bytes");
 }
 
 fn read_all<'a, M: Framed>(parts: impl IntoIterator<Item = &'a [u8]>) -> (Vec<M>, Option<FrameError>) {
     let mut reader = FrameReader::<M>::default();
-    let mut payloads = SmallPayloads::default();
+    let mut payloads = PayloadArena::default();
     let mut messages = Vec::new();
     for mut part in parts {
         loop {
@@ -99,7 +99,7 @@ fn read_all<'a, M: Framed>(parts: impl IntoIterator<Item = &'a [u8]>) -> (Vec<M>
 
 /// A repaired copy of the first frame in `bytes`: its constants and checksums are valid, and its lengths are limited to
 /// the available bytes.
-pub fn with_checksums<M: Framed>(bytes: &[u8]) -> Vec<u8> {
+pub fn with_repaired_checksums<M: Framed>(bytes: &[u8]) -> Vec<u8> {
     let mut frame = bytes.to_vec();
     frame.resize(frame.len().max(HEAD_LEN), 0);
     let (head, body) = frame.split_at_mut(HEAD_LEN);
@@ -145,21 +145,21 @@ fn metadata() -> Metadata {
 pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
     let directory_ids = vec![DataDirectoryId(1), DataDirectoryId(u128::MAX)];
     let hello = Hello {
-        levels: (1, 2),
+        feature_levels: (1, 2),
         node: NodeId(1),
-        nonce: DataDirectoryId(1),
+        directory_id: DataDirectoryId(1),
         incarnation: Incarnation(3),
         bootstrapped: Some((ClusterId(9), directory_ids)),
-        complete: true,
-        genesis: 77,
-        answer: false,
+        is_bootstrap_complete: true,
+        genesis_hash: 77,
+        wants_reply: false,
         capacity: None,
         lineage: Default::default(),
-        recovered: iosdb_core::RecoveredVotes::NONE,
+        recovered_votes: iosdb_core::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
-        program: None,
+        binary: None,
     };
     let unknown = Unknown { view: VIEW, digest: batch().digest(), committed: false };
     let entry = |index, accepted, unknown| {
@@ -187,7 +187,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         PeerMessage::Accepted { view: VIEW, index: Index(8), digest: Digest(1), incarnation: Incarnation(3) };
     let nonce = (Incarnation(3), 1);
     let entries = vec![(Index(2), batch()), (Index(3), Batch::noop())];
-    let entries = PeerMessage::Entries { nonce, leading: Some(Box::new((VIEW, Index(3)))), entries };
+    let entries = PeerMessage::Entries { nonce, leader_state: Some(Box::new((VIEW, Index(3)))), entries };
     vec![
         ("hello", encode(&[PeerMessage::Hello(Box::new(hello))])),
         ("introduction", encode(&[PeerMessage::ClusterQuery(ClusterQueryMessage::Handshake(handshake()).into())])),
@@ -236,13 +236,13 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
         reachable: vec![NodeId(0)],
         commit_index: Index(4),
         applied: Index(4),
-        last: Index(8),
+        last_index: Index(8),
         revision: Revision(3),
         state_hash: 1,
         sessions: 2,
         log_time: Time(3),
-        time_of_day: Default::default(),
-        unknown: 4,
+        wall_clock_time: Default::default(),
+        unreadable_entries: 4,
         log_incomplete: true,
         timeout: Nanos::millis(500),
     };
@@ -276,7 +276,7 @@ mod tests {
     /// How many of 2000 generated inputs decode as messages once their checksums are repaired.
     fn count_decodable<M: Framed>(samples: Vec<(&'static str, Vec<u8>)>) -> usize {
         let mut mutator = Mutator::new(1, samples.into_iter().map(|(_, bytes)| bytes).collect());
-        let inputs = (0..2000).map(|_| with_checksums::<M>(&mutator.input()));
+        let inputs = (0..2000).map(|_| with_repaired_checksums::<M>(&mutator.next_input()));
         inputs.filter(|frame| decode_frame::<M>(&Bytes::from(frame.clone())).is_ok()).count()
     }
 

@@ -41,7 +41,7 @@ fn node_config(seal: Seal) -> NodeConfig {
 
 /// Starts a node that is alone in its cluster. Its disk is paused, so none of its disk operations complete.
 fn start(directory: Directory, seal: Seal) -> Result<Cluster, OpenError> {
-    let mut cluster = cluster::formatted(1, seal);
+    let mut cluster = cluster::formatted_cluster(1, seal);
     let member = cluster.member(NODE);
     member.disk = directory;
     member.is_disk_paused = true;
@@ -59,8 +59,8 @@ fn check_journal(mut directory: Directory, seal: Seal) {
         Err(error) => return assert!(error.to_string().contains(' '), "{error:?} has no explanation"),
     };
     check_recovered(&recovered);
-    settle(&mut journal, &mut directory);
-    assert!(journal.ready(), "the journal finishes opening");
+    run_disk_operations(&mut journal, &mut directory);
+    assert!(journal.is_ready(), "the journal finishes opening");
 
     let (_, reopened) = open(&mut directory, seal).expect("the directory opens a second time");
     assert!(reopened.identity.incarnation > recovered.identity.incarnation, "every incarnation has its own number");
@@ -104,17 +104,17 @@ fn append(journal: &mut Journal, directory: &mut Directory, recovered: &Recovere
         let view = recovered.identity.promised;
         journal.append(Record::Accepted { view, index: *index, batch: batch.clone() });
         let ticket = journal.ticket();
-        settle(journal, directory);
-        assert!(journal.covers(ticket), "every appended record eventually becomes durable");
+        run_disk_operations(journal, directory);
+        assert!(journal.is_durable(ticket), "every appended record eventually becomes durable");
     }
     added
 }
 
 /// Performs the disk operations of the journal until there are no more.
-fn settle(journal: &mut Journal, directory: &mut Directory) {
+fn run_disk_operations(journal: &mut Journal, directory: &mut Directory) {
     let mut now = Time::ZERO;
     let mut out = Vec::new();
-    for _ in 0..SETTLE_ROUNDS_MAX {
+    for _ in 0..DISK_ROUNDS_MAX {
         if journal.wants_flush() {
             journal.flush(now, &mut out);
         }
@@ -140,7 +140,7 @@ fn settle(journal: &mut Journal, directory: &mut Directory) {
 }
 
 /// Limit on the rounds of disk operations in `settle`. Opening a full directory takes far fewer.
-const SETTLE_ROUNDS_MAX: usize = 1000;
+const DISK_ROUNDS_MAX: usize = 1000;
 const NODE: NodeId = NodeId(0);
 
 /// Tests a complete node that is alone in its cluster. For any contents with valid checksums, the node must open or
@@ -317,14 +317,14 @@ impl OpenJournal {
 
     fn append(&mut self, record: Record) {
         self.journal.append(record);
-        settle(&mut self.journal, &mut self.directory);
+        run_disk_operations(&mut self.journal, &mut self.directory);
     }
 }
 
 /// Opens a directory, runs `run` on its journal, and returns the resulting directory.
 fn run_incarnation(mut directory: Directory, run: impl FnOnce(&mut OpenJournal)) -> Directory {
     let (mut journal, _) = open(&mut directory, Seal::Lazy).expect("an undamaged directory opens");
-    settle(&mut journal, &mut directory);
+    run_disk_operations(&mut journal, &mut directory);
     let mut opened = OpenJournal { journal, directory };
     run(&mut opened);
     opened.directory
@@ -368,7 +368,7 @@ mod tests {
     fn many_random_directories_open_and_many_are_rejected() {
         let corpus = samples().into_iter().map(|(_, input)| input).collect();
         let mut mutator = Mutator::new(1, corpus);
-        let inputs = (0..1000).map(|_| Directory::decode(&mutator.input()));
+        let inputs = (0..1000).map(|_| Directory::decode(&mutator.next_input()));
         let opened = inputs.filter(|directory| open(&mut directory.clone(), Seal::Lazy).is_ok()).count();
         assert!((200..900).contains(&opened), "{opened} of 1000");
     }

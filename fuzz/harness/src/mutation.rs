@@ -27,7 +27,7 @@ impl Mutator {
     }
 
     /// The next input: usually a corpus entry with a few changes, sometimes random bytes.
-    pub fn input(&mut self) -> Vec<u8> {
+    pub fn next_input(&mut self) -> Vec<u8> {
         if self.corpus.is_empty() || self.random_below(16) == 0 {
             let mut noise = vec![0; self.random_below(RANDOM_LEN_MAX) as usize];
             self.rng.fill_bytes(&mut noise);
@@ -83,7 +83,7 @@ mod tests {
     fn mutations_are_deterministic_and_diverse() {
         let generate = |seed| {
             let mut mutator = Mutator::new(seed, vec![(0..100).collect(), (50..200).collect()]);
-            (0..1000).map(|_| mutator.input()).collect::<Vec<_>>()
+            (0..1000).map(|_| mutator.next_input()).collect::<Vec<_>>()
         };
         assert_eq!(generate(1), generate(1));
         assert_ne!(generate(1), generate(2));

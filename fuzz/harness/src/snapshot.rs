@@ -18,14 +18,14 @@ const CHUNK_SIZE: usize = 7;
 pub fn snapshot_stream(bytes: &[u8]) {
     let Some((head, stream)) = bytes.split_first_chunk::<HEADER_LEN>() else { return };
     let [index, state_hash] = [&head[..8], &head[8..]].map(|n| u64::from_le_bytes(n.try_into().expect("eight bytes")));
-    let whole = restore(index, state_hash, [stream]);
+    let unsplit_result = restore(index, state_hash, [stream]);
     let chunked = restore(index, state_hash, stream.chunks(CHUNK_SIZE));
-    assert_eq!(whole.is_ok(), chunked.is_ok(), "chunking changed the result");
-    if let (Ok(mut whole), Ok(chunked)) = (whole, chunked) {
-        assert_eq!(whole.state_hash(), chunked.state_hash());
-        let new_stream = take_snapshot(&mut whole);
+    assert_eq!(unsplit_result.is_ok(), chunked.is_ok(), "chunking changed the result");
+    if let (Ok(mut unsplit_result), Ok(chunked)) = (unsplit_result, chunked) {
+        assert_eq!(unsplit_result.state_hash(), chunked.state_hash());
+        let new_stream = take_snapshot(&mut unsplit_result);
         let restored = restore(index, state_hash, [&new_stream[..]]).expect("a snapshot can be restored");
-        assert_eq!(restored.state_hash(), whole.state_hash());
+        assert_eq!(restored.state_hash(), unsplit_result.state_hash());
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
         let corpus: Vec<Vec<u8>> = samples().into_iter().map(|(_, input)| input).collect();
         assert!(corpus.iter().all(|input| can_restore(input)));
         let mut mutator = Mutator::new(1, corpus.clone());
-        let mutated: Vec<Vec<u8>> = (0..1000).map(|_| mutator.input()).collect();
+        let mutated: Vec<Vec<u8>> = (0..1000).map(|_| mutator.next_input()).collect();
         let restored = mutated.iter().filter(|input| input.len() >= HEADER_LEN && can_restore(input)).count();
         let unchanged = mutated.iter().filter(|input| corpus.contains(input)).count();
         assert!(restored >= unchanged && restored < unchanged + 50, "{restored} of 1000, {unchanged} unchanged");

@@ -44,7 +44,7 @@ fn replay_with_mutations(target: Target, mutation_count: u32) {
     }
     let mut mutator = Mutator::new(SEED, corpus.into_iter().map(|(_, bytes)| bytes).collect());
     for number in 0..mutation_count {
-        run(target, &format!("generated input {number}"), &mutator.input());
+        run(target, &format!("generated input {number}"), &mutator.next_input());
     }
 }
 

@@ -69,7 +69,7 @@ pub fn run(args: &FailoverArgs) -> Result<u8, String> {
 
 fn measure() -> Result<FailoverTimes, String> {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let sweep = Sweep { source: Profile::Failover.into(), seeds: SEEDS, shard: Shard::WHOLE, jobs };
+    let sweep = Sweep { source: Profile::Failover.into(), seeds: SEEDS, shard: Shard::ALL_SEEDS, jobs };
     let campaign = sweep.run(&workloads::new_world, &|| false, &|_| {});
     match campaign.failures.first() {
         Some(failure) => Err(format!("seed {} fails: {}", failure.seed, failure.violation)),

@@ -146,7 +146,7 @@ fn main() -> ExitCode {
         Some(Command::Covers { files }) => covers(&files),
         Some(Command::Failover(args)) => failover_command::run(&args),
         Some(Command::Show { seed, named_seed, profile }) => {
-            print(&source::with_verdict(generate(
+            print(&source::with_expected_outcome(generate(
                 &workloads::registry(),
                 profile,
                 seed.or(named_seed).expect("clap requires one of the two"),
@@ -284,7 +284,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
     let period = period.period()?;
     let (name, scenario) = seed.load(file)?;
     let outcome = if events {
-        let ((), outcome) = workloads::new_world().listen(&scenario, (), move |(), time, event| {
+        let ((), outcome) = workloads::new_world().run_with_listener(&scenario, (), move |(), time, event| {
             if period.as_ref().is_some_and(|period| !period.contains(&time.0)) {
                 return;
             }
@@ -338,7 +338,7 @@ fn covers(files: &[PathBuf]) -> Result<u8, String> {
     let (shares, reaches_floors) = floors::table(&reports);
     let (pairs, covers_all_pairs) = pairs::table(&reports);
     print(&(shares + &pairs));
-    let missed = report::uncovered(&reports);
+    let missed = report::unreached_goals(&reports);
     for (name, description) in &missed {
         print(&format!("never reached: {name:<24}{}\n", description.trim()));
     }

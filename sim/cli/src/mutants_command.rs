@@ -1,6 +1,6 @@
 //! `sim mutants`: checks that the simulator finds known bugs.
 
-use crate::mutants::{self, Bench, Simulator, Spec, Trial};
+use crate::mutants::{self, MutantBuilder, MutantSimulator, Spec, Trial};
 use clap::Args;
 use std::{
     collections::BTreeMap,
@@ -72,7 +72,7 @@ pub fn mutants(args: &MutantsArgs, print: &dyn Fn(&str)) -> Result<bool, String>
         (Some(count), Some(key)) => mutants::sample(specs, count, key),
         _ => specs,
     };
-    let bench = Bench::new(root, &args.scratch, cargo())?;
+    let bench = MutantBuilder::new(root, &args.scratch, cargo())?;
     let all_passed = if args.regressions {
         check_regressions(&bench, &specs, &files, args.renew, print)
     } else if args.refinement {
@@ -81,19 +81,19 @@ pub fn mutants(args: &MutantsArgs, print: &dyn Fn(&str)) -> Result<bool, String>
         run_trials(args, &bench, root, &specs, print)
     };
     if !args.keep {
-        bench.clean()?;
+        bench.remove_mutants()?;
     }
     all_passed
 }
 
 fn check_regressions(
-    bench: &Bench,
+    bench: &MutantBuilder,
     specs: &[Spec],
     files: &BTreeMap<String, PathBuf>,
     should_renew: bool,
     print: &dyn Fn(&str),
 ) -> Result<bool, String> {
-    let check = |simulator: &Simulator| {
+    let check = |simulator: &MutantSimulator| {
         let name = &simulator.spec.name;
         let file = &files[&simulator.spec.name];
         Ok(match simulator.check_regression(file)? {
@@ -119,9 +119,9 @@ fn check_regressions(
 }
 
 /// Searches with only the oracle `refinement`.
-fn check_refinement(bench: &Bench, specs: &[Spec], print: &dyn Fn(&str)) -> Result<bool, String> {
+fn check_refinement(bench: &MutantBuilder, specs: &[Spec], print: &dyn Fn(&str)) -> Result<bool, String> {
     let mut all_passed = true;
-    let search = |simulator: &Simulator| simulator.check_refinement();
+    let search = |simulator: &MutantSimulator| simulator.check_refinement();
     bench.for_each(specs, search, |spec, found| {
         all_passed &= found.is_some() != spec.harmless;
         let text = found.map_or("nothing found".to_string(), |file| format!("refinement, {}", file.display()));
@@ -134,7 +134,7 @@ fn check_refinement(bench: &Bench, specs: &[Spec], print: &dyn Fn(&str)) -> Resu
 /// Runs the campaigns of all specs. Prints each result as soon as it is known, because the whole run takes a long time.
 fn run_trials(
     args: &MutantsArgs,
-    bench: &Bench,
+    bench: &MutantBuilder,
     root: &Path,
     specs: &[Spec],
     print: &dyn Fn(&str),

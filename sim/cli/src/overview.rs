@@ -6,8 +6,8 @@ use iosdb_sim::{Counter, Oracle, Outcome, Scenario, internals::CounterKind};
 type CounterGroup = (&'static [Counter], &'static str, &'static str);
 
 const MEMBERS: &[CounterGroup] = &[
-    (&[Counter::CrashesProcess], "crash", "crashes"),
-    (&[Counter::CrashesPower], "power loss", "power losses"),
+    (&[Counter::ProcessCrashes], "crash", "crashes"),
+    (&[Counter::PowerLosses], "power loss", "power losses"),
     (&[Counter::Stops], "orderly stop", "orderly stops"),
     (&[Counter::Pauses], "pause", "pauses"),
     (&[Counter::ClocksSkewed, Counter::ClockJumpsForward, Counter::ClockJumpsBackward], "clock error", "clock errors"),
@@ -21,7 +21,7 @@ const NETWORK: &[CounterGroup] = &[
         "lost messages",
     ),
     (&[Counter::MessagesDuplicated, Counter::MessagesLate], "duplicate", "duplicates"),
-    (&[Counter::FramesDamaged], "damaged message", "damaged messages"),
+    (&[Counter::FramesCorrupted], "damaged message", "damaged messages"),
     (&[Counter::LinksClogged], "clogged link", "clogged links"),
 ];
 const DISKS: &[CounterGroup] = &[
@@ -29,7 +29,13 @@ const DISKS: &[CounterGroup] = &[
     (&[Counter::DiskErrors, Counter::DiskFullErrors], "failed operation", "failed operations"),
     (&[Counter::WritesLost, Counter::WritesTorn], "lost or torn write", "lost or torn writes"),
     (
-        &[Counter::RotBody, Counter::RotSlot, Counter::RotIdentity, Counter::RotSnapshot, Counter::RotSegment],
+        &[
+            Counter::BitRotInBody,
+            Counter::BitRotInSlot,
+            Counter::BitRotInIdentity,
+            Counter::BitRotInSnapshot,
+            Counter::BitRotInSegment,
+        ],
         "corruption",
         "corruptions",
     ),
@@ -61,7 +67,7 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
         outcome.end_time.0 / 1_000_000_000,
         outcome.end_time.0 / 1_000_000 % 1000,
     );
-    text += &activity(&|counter| outcome.counters.get(counter), outcome.operations);
+    text += &describe_activity(&|counter| outcome.counters.get(counter), outcome.operations);
     text += &section("checked", &describe_checks(outcome));
     let verdict = outcome.violation.as_ref().map_or("ok".to_owned(), |violation| format!("VIOLATION of {violation}"));
     text += &section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
@@ -84,7 +90,7 @@ fn section(title: &str, rows: &[String]) -> String {
 }
 
 /// Describes the faults and the activity of the cluster and its clients, in one run or in a sweep.
-pub fn activity(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
+pub fn describe_activity(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
     let list = |items: &[CounterGroup], if_empty: &str| {
         let phrases = items.iter().filter_map(|(counters, singular, plural)| {
             let count = counters.iter().map(|counter| count_of(*counter)).sum();
@@ -111,7 +117,7 @@ pub fn activity(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
 }
 
 fn describe_operations(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
-    let replied = count_of(Counter::AllAnswered);
+    let replied = count_of(Counter::AllReplied);
     let not_done = count_of(Counter::AllNotDone);
     // This includes operations that are still pending when their client crashes or the run ends.
     let unknown = operations.saturating_sub(replied + not_done);

@@ -1,6 +1,6 @@
 //! Reports: of a single run as text, and of a campaign (the combined runs of a sweep) as text and JSON.
 
-use crate::overview::activity;
+use crate::overview::describe_activity;
 use iosdb_sim::{
     Counter, Oracle, Outcome, Scenario,
     internals::{
@@ -185,8 +185,8 @@ impl Summary {
     ) -> Self {
         let counters = campaign.counters.iter().map(|(counter, count)| (counter.name().to_string(), count));
         let counters = counters.chain([(IDLE_RUNS.to_string(), campaign.runs_with_idle_lines)]);
-        let sent = campaign.sent.iter().map(|(kind, count)| (sent_name(kind), count));
-        let checks = campaign.checks.iter().map(|(oracle, count)| (check_name(oracle), count));
+        let sent = campaign.sent.iter().map(|(kind, count)| (sent_counter_name(kind), count));
+        let checks = campaign.checks.iter().map(|(oracle, count)| (check_counter_name(oracle), count));
         let checked_runs = campaign.checked_runs.iter().map(|(oracle, runs)| (checked_runs_name(oracle), runs));
         let steps = campaign.model_steps.actions.iter().map(|(name, count)| (format!("{ACTION_PREFIX}{name}"), *count));
         let outside =
@@ -293,9 +293,9 @@ impl Summary {
             let of_kind = Counter::ALL.iter().filter(|counter| counter.kind() == kind);
             table(title, &mut of_kind.map(|counter| (counter.name(), counter.name().to_string())));
         }
-        table("sent", &mut MessageCounts::default().iter().map(|(kind, _)| (kind, sent_name(kind))));
-        table("checks", &mut Oracle::ALL.iter().map(|oracle| (oracle.name(), check_name(*oracle))));
-        if count(&check_name(Oracle::Refinement)) > 0 {
+        table("sent", &mut MessageCounts::default().iter().map(|(kind, _)| (kind, sent_counter_name(kind))));
+        table("checks", &mut Oracle::ALL.iter().map(|oracle| (oracle.name(), check_counter_name(*oracle))));
+        if count(&check_counter_name(Oracle::Refinement)) > 0 {
             for (title, prefix) in [("model", ACTION_PREFIX), ("outside", OUTSIDE_PREFIX)] {
                 let pairs = self.counters.iter().filter_map(|(key, count)| Some((key.strip_prefix(prefix)?, *count)));
                 write_columns(&mut text, title, pairs).expect("writing to a string cannot fail");
@@ -319,8 +319,9 @@ impl Summary {
         if is_verbose {
             text += &self.tables();
         } else {
-            let checks = Oracle::ALL.iter().map(|oracle| self.count(&check_name(*oracle))).filter(|count| *count > 0);
-            text += &activity(&|counter| self.count(counter.name()), self.operations);
+            let checks =
+                Oracle::ALL.iter().map(|oracle| self.count(&check_counter_name(*oracle))).filter(|count| *count > 0);
+            text += &describe_activity(&|counter| self.count(counter.name()), self.operations);
             text += &format!(
                 "checked {} checks of {} properties; -v lists all counters\n",
                 checks.clone().sum::<u64>(),
@@ -346,16 +347,16 @@ impl Summary {
     }
 }
 
-fn sent_name(kind: &str) -> String {
+fn sent_counter_name(kind: &str) -> String {
     format!("sent_{kind}")
 }
 
-fn check_name(oracle: Oracle) -> String {
+fn check_counter_name(oracle: Oracle) -> String {
     format!("check_{}", oracle.name().replace('-', "_"))
 }
 
 fn checked_runs_name(oracle: Oracle) -> String {
-    format!("runs_{}", check_name(oracle))
+    format!("runs_{}", check_counter_name(oracle))
 }
 
 fn rate(count: u64, seconds: f64) -> f64 {
@@ -378,7 +379,7 @@ fn parse_shards(text: &str) -> Result<(Vec<u64>, u64), String> {
 /// The coverage goals, counters and actions of the model that no run in these reports has reached, with their
 /// descriptions. The coverage points in `LIFETIMES` must also be reached in a report of long runs, in which the oracle
 /// `leak` was checked. They are listed as `long:NAME` otherwise.
-pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
+pub fn unreached_goals(reports: &[Summary]) -> Vec<(String, &'static str)> {
     let counters = Counter::ALL.iter().filter(|counter| counter.should_occur());
     let counters = counters.map(|counter| (counter.name().to_string(), counter.about()));
     let actions = action_names().map(|name| (format!("{ACTION_PREFIX}{name}"), "An action of the proved model."));
@@ -456,7 +457,7 @@ mod tests {
     fn shards_merge_in_any_order_and_mismatches_are_rejected() {
         let parts: Vec<Summary> = [2, 0, 1].into_iter().map(|index| summary(Shard { index, of: 3 })).collect();
         let joined = Summary::merge(parts.clone()).unwrap();
-        let whole = summary(Shard::WHOLE);
+        let whole = summary(Shard::ALL_SEEDS);
         assert_eq!((&joined.digest, joined.clusters, joined.events), (&whole.digest, 9, 90));
         assert_eq!((joined.shard.as_str(), &joined.counters), ("0/1", &whole.counters));
         assert_eq!(joined.violations.iter().map(|violation| violation.seed).collect::<Vec<_>>(), [0, 1, 2]);
@@ -473,7 +474,7 @@ mod tests {
 
     #[test]
     fn json_round_trips_with_stable_keys() {
-        let summary = summary(Shard::WHOLE);
+        let summary = summary(Shard::ALL_SEEDS);
         let json = serde_json::to_string(&summary).unwrap();
         assert_eq!(serde_json::from_str::<Summary>(&json).unwrap(), summary);
         let value: serde_json::Value = serde_json::from_str(&json).unwrap();

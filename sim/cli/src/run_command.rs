@@ -91,18 +91,18 @@ pub struct RunArgs {
 /// Executes the command. Returns the exit code.
 pub fn run(args: &RunArgs) -> Result<u8, String> {
     if let Some(seeds) = &args.seeds {
-        if args.shard.unwrap_or(Shard::WHOLE).count(seeds) > UNOPTIMIZED_SEEDS_MAX {
+        if args.shard.unwrap_or(Shard::ALL_SEEDS).count(seeds) > UNOPTIMIZED_SEEDS_MAX {
             crate::warn_if_unoptimized();
         }
-        return run_many(args, seeds.clone());
+        return run_many_seeds(args, seeds.clone());
     }
     if args.jobs.is_some() || args.shard.is_some() || args.limit.is_some() || args.first {
         return Err("--jobs, --shard, --for and --first only apply to a sweep (--seeds A..B)".into());
     }
     let seed = args.seed.flatten().unwrap_or_else(generate_seed);
     match args.json {
-        true => run_many(args, seed..seed.checked_add(1).ok_or("--json does not support the largest seed")?),
-        false => run_one(args, seed),
+        true => run_many_seeds(args, seed..seed.checked_add(1).ok_or("--json does not support the largest seed")?),
+        false => run_one_seed(args, seed),
     }
 }
 
@@ -114,7 +114,7 @@ fn generate_seed() -> u64 {
 }
 
 impl RunArgs {
-    fn source(&self) -> Result<ScenarioSource, String> {
+    fn scenario_source(&self) -> Result<ScenarioSource, String> {
         Ok(match &self.scenario {
             Some(file) => ScenarioSource::Fixed(Box::new(self.with_refinement(read(file)?))),
             None => ScenarioSource::Generated(self.profile, self.refinement.unwrap_or(Refinement::Off)),
@@ -125,14 +125,14 @@ impl RunArgs {
         Scenario { refinement: self.refinement.unwrap_or(scenario.refinement), ..scenario }
     }
 
-    fn saver(&self) -> FailureSaver {
+    fn failure_saver(&self) -> FailureSaver {
         let file_stem = self.scenario.as_deref().and_then(Path::file_stem);
         let name = file_stem.map_or_else(|| self.profile.name().into(), |stem| stem.to_string_lossy().into_owned());
         FailureSaver::new(self.out.as_deref().unwrap_or(Path::new("scenarios/failing")), name, !self.no_shrink)
     }
 }
 
-fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
+fn run_one_seed(args: &RunArgs, seed: u64) -> Result<u8, String> {
     if args.scenario.is_some() && (args.out.is_some() || args.no_shrink) {
         return Err("--out and --no-shrink do not apply: a single run of a scenario file saves nothing".into());
     }
@@ -164,19 +164,19 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
     }
     let Some(violation) = outcome.violation else { return Ok(EXIT_OK) };
     let failure = sweep::failure(seed, scenario, violation);
-    print(&format!("saved as {}\n", args.saver().save(&failure)?));
+    print(&format!("saved as {}\n", args.failure_saver().save(&failure)?));
     Ok(EXIT_VIOLATION)
 }
 
-fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
-    let shard = args.shard.unwrap_or(Shard::WHOLE);
+fn run_many_seeds(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
+    let shard = args.shard.unwrap_or(Shard::ALL_SEEDS);
     let jobs = args.jobs.map(usize::from);
     let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
-    let sweep = Sweep { source: args.source()?, seeds, shard, jobs };
+    let sweep = Sweep { source: args.scenario_source()?, seeds, shard, jobs };
     let progress = SweepProgress::start(args, shard.count(&sweep.seeds));
     let (summary, is_complete) = match &args.resume {
-        Some(file) => run_resumable(&sweep, &progress, &mut args.saver(), file)?,
-        None => run_sweep(&sweep, &progress, &mut args.saver())?,
+        Some(file) => run_resumable(&sweep, &progress, &mut args.failure_saver(), file)?,
+        None => run_sweep(&sweep, &progress, &mut args.failure_saver())?,
     };
     progress.bar.finish_and_clear();
     print(&if args.json { json(&summary) } else { summary.text(args.verbose) });

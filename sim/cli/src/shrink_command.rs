@@ -55,7 +55,16 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
 
 /// Summarizes how far the scenario shrank, and lists the other violations that were found on the way.
 fn describe(shrunk: &Shrunk) -> String {
-    let Shrunk { violation, sizes: (before, after), events, runs, is_budget_exhausted, other_violations, .. } = shrunk;
+    let Shrunk {
+        violation,
+        original_size: before,
+        size: after,
+        events,
+        runs,
+        is_budget_exhausted,
+        other_violations,
+        ..
+    } = shrunk;
     let mut text = format!(
         "{violation}\nshrunk from {} lines and {} words to {} and {} in {runs} runs; {events} events\n",
         before.lines, before.words, after.lines, after.words

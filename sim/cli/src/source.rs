@@ -80,7 +80,7 @@ pub fn generated(profile: Profile, seed: u64) -> (String, Scenario) {
 }
 
 /// Runs a scenario, and returns its text with an `expect` line that matches the outcome, so that a replay succeeds.
-pub fn with_verdict(scenario: Scenario) -> String {
+pub fn with_expected_outcome(scenario: Scenario) -> String {
     let violation = run_catching_panics(&mut workloads::run, &scenario).violation;
     Scenario { expect: violation.map_or(Expect::Ok, |violation| Expect::Violation(violation.oracle)), ..scenario }
         .to_string()
@@ -90,7 +90,7 @@ pub fn with_verdict(scenario: Scenario) -> String {
 mod tests {
     #[test]
     fn the_text_of_a_failing_run_expects_its_violation() {
-        let text = super::with_verdict("run 100ms\nliveness within=1ms".parse().unwrap());
+        let text = super::with_expected_outcome("run 100ms\nliveness within=1ms".parse().unwrap());
         assert!(text.contains("\nexpect violation liveness\n"), "{text}");
     }
 }

@@ -12,7 +12,7 @@ fn sim(dir: &Path, args: &[&str]) -> Output {
 }
 
 /// Runs `sim` in `dir`, and asserts that it exits with `code` and prints `expected`. Returns all that it printed.
-fn check(dir: &Path, args: &[&str], code: i32, expected: &str) -> String {
+fn assert_sim_prints(dir: &Path, args: &[&str], code: i32, expected: &str) -> String {
     let output = sim(dir, args);
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{args:?}:\n{text}");
@@ -50,9 +50,9 @@ fn section_labels(summary: &str) -> Vec<&str> {
 fn the_readme_shows_the_sections_of_a_run_and_of_a_sweep() {
     let dir = tempfile::tempdir().unwrap();
     let examples: Vec<&str> = README.split("```text\n").skip(1).collect();
-    let run = check(dir.path(), &["--seed", "39", "--profile", "protocol"], 0, "verdict ok (digest ");
+    let run = assert_sim_prints(dir.path(), &["--seed", "39", "--profile", "protocol"], 0, "verdict ok (digest ");
     assert_eq!(section_labels(&run), section_labels(examples[0]));
-    let sweep = check(dir.path(), &["--seeds", "39..41", "--profile", "protocol"], 0, "verdict ok");
+    let sweep = assert_sim_prints(dir.path(), &["--seeds", "39..41", "--profile", "protocol"], 0, "verdict ok");
     assert_eq!(section_labels(&sweep), section_labels(examples[1]));
 }
 
@@ -75,29 +75,34 @@ fn only_a_long_sweep_prints_a_hint_in_an_unoptimized_build() {
 fn unusable_input_is_rejected_with_exit_2() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    check(dir, &["--resume", "done.jsonl"], 2, "--seeds");
-    check(dir, &["--seed", "x"], 2, "not a seed");
-    check(dir, &["--seeds", "5..5"], 2, "no seed in 5..5");
-    check(dir, &["--seeds", "0..9", "--shard", "2/2"], 2, "no shard 2 of 2");
-    check(dir, &["--seeds", "0..9", "--profile", "wild"], 2, "mixed, protocol, service, lifecycle, long");
-    check(dir, &["--seeds", "0..9", "--for", "10"], 2, "a number and a unit");
-    check(dir, &["--seed", "1", "--jobs", "2"], 2, "--seeds");
-    check(dir, &["--seed", "1", "--first"], 2, "--seeds");
-    check(dir, &["--seed", "1", "--json", "--shard", "1/2"], 2, "--seeds");
-    check(dir, &["--seed", "1", "--scenario", "a.ios", "--no-shrink"], 2, "saves nothing");
+    assert_sim_prints(dir, &["--resume", "done.jsonl"], 2, "--seeds");
+    assert_sim_prints(dir, &["--seed", "x"], 2, "not a seed");
+    assert_sim_prints(dir, &["--seeds", "5..5"], 2, "no seed in 5..5");
+    assert_sim_prints(dir, &["--seeds", "0..9", "--shard", "2/2"], 2, "no shard 2 of 2");
+    assert_sim_prints(dir, &["--seeds", "0..9", "--profile", "wild"], 2, "mixed, protocol, service, lifecycle, long");
+    assert_sim_prints(dir, &["--seeds", "0..9", "--for", "10"], 2, "a number and a unit");
+    assert_sim_prints(dir, &["--seed", "1", "--jobs", "2"], 2, "--seeds");
+    assert_sim_prints(dir, &["--seed", "1", "--first"], 2, "--seeds");
+    assert_sim_prints(dir, &["--seed", "1", "--json", "--shard", "1/2"], 2, "--seeds");
+    assert_sim_prints(dir, &["--seed", "1", "--scenario", "a.ios", "--no-shrink"], 2, "saves nothing");
     for conflicting_args in [
         &["--seeds", "0..9", "--scenario", "a.ios", "--profile", "calm"][..],
         &["check", "a.log", "--profile", "calm"],
         &["mutants", "--check", "--keep"],
         &["mutants", "--refinement", "--keep"],
     ] {
-        check(dir, conflicting_args, 2, "cannot be used with");
+        assert_sim_prints(dir, conflicting_args, 2, "cannot be used with");
     }
-    check(dir, &["replay", "absent.ios"], 2, "cannot read absent.ios");
+    assert_sim_prints(dir, &["replay", "absent.ios"], 2, "cannot read absent.ios");
     std::fs::write(dir.join("bad.ios"), "ios-scenario 1\nclutser nodes=3\n").unwrap();
-    check(dir, &["replay", "bad.ios"], 2, "bad.ios: line 2: unknown directive \"clutser\"; did you mean \"cluster\"?");
+    assert_sim_prints(
+        dir,
+        &["replay", "bad.ios"],
+        2,
+        "bad.ios: line 2: unknown directive \"clutser\"; did you mean \"cluster\"?",
+    );
     std::fs::write(dir.join("bad.json"), "{}").unwrap();
-    check(dir, &["merge", "bad.json"], 2, "bad.json is not a report of a sweep");
+    assert_sim_prints(dir, &["merge", "bad.json"], 2, "bad.json is not a report of a sweep");
 }
 
 #[test]
@@ -107,8 +112,8 @@ fn an_unknown_coverage_point_is_rejected_and_a_missed_one_is_explained() {
     for (name, code, expected) in [("transfer", 2, "transfer is no situation"), ("transfers", 1, "not reach transfers")]
     {
         std::fs::write(dir.join("a.ios"), format!("c0 put k a\nreaches {name}\n")).unwrap();
-        check(dir, &["replay", "a.ios"], code, expected);
-        check(dir, &["explain", "a.ios"], code, expected);
+        assert_sim_prints(dir, &["replay", "a.ios"], code, expected);
+        assert_sim_prints(dir, &["explain", "a.ios"], code, expected);
     }
 }
 
@@ -116,7 +121,8 @@ fn an_unknown_coverage_point_is_rejected_and_a_missed_one_is_explained() {
 fn mutant_that_cannot_be_applied_is_reported_with_its_file() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let check = |args: &[&str], code, expected: &str| check(dir, &[&["mutants"], args].concat(), code, expected);
+    let check =
+        |args: &[&str], code, expected: &str| assert_sim_prints(dir, &[&["mutants"], args].concat(), code, expected);
     check(&["--check"], 2, "cannot read sim/mutants");
     std::fs::create_dir_all(dir.join("sim/mutants")).unwrap();
     std::fs::write(dir.join("a.rs"), "one two two").unwrap();
@@ -145,12 +151,12 @@ fn coverage_points_that_no_report_has_reached_are_listed() {
         report["counters"]["disks_wiped"] = 0.into();
         std::fs::write(dir.join(format!("{name}.json")), report.to_string()).unwrap();
     }
-    let calm = check(dir, &["covers", "calm.json"], 1, "never reached: two_leaders");
+    let calm = assert_sim_prints(dir, &["covers", "calm.json"], 1, "never reached: two_leaders");
     assert!(calm.contains("crashes_power") && !calm.contains("Learned::Counted") && !calm.contains("undecided"));
-    let both = check(dir, &["covers", "calm.json", "service.json"], 1, "never reached: disks_wiped");
+    let both = assert_sim_prints(dir, &["covers", "calm.json", "service.json"], 1, "never reached: disks_wiped");
     assert!(!both.contains("two_leaders") && both.lines().count() < calm.lines().count(), "{both}");
     std::fs::write(dir.join("bad.json"), "{}").unwrap();
-    check(dir, &["covers", "bad.json"], 2, "bad.json is not a report of a sweep");
+    assert_sim_prints(dir, &["covers", "bad.json"], 2, "bad.json is not a report of a sweep");
     // If a report has reached every coverage point, the command lists none.
     let text = std::fs::read_to_string(dir.join("service.json")).unwrap();
     let mut all: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -158,17 +164,17 @@ fn coverage_points_that_no_report_has_reached_are_listed() {
         all[key].as_object_mut().unwrap().values_mut().for_each(|count| *count = 40.into());
     }
     std::fs::write(dir.join("all.json"), all.to_string()).unwrap();
-    check(dir, &["covers", "all.json"], 0, "every situation and every counter was reached");
+    assert_sim_prints(dir, &["covers", "all.json"], 0, "every situation and every counter was reached");
     let mut incomplete = all.clone();
     incomplete["marks"]["rot+undo"] = 0.into();
     std::fs::write(dir.join("apart.json"), incomplete.to_string()).unwrap();
-    check(dir, &["covers", "apart.json"], 1, "never met: rot+undo");
+    assert_sim_prints(dir, &["covers", "apart.json"], 1, "never met: rot+undo");
     incomplete["marks"]["limit_reached:debt_work"] = 0.into();
     std::fs::write(dir.join("below.json"), incomplete.to_string()).unwrap();
-    check(dir, &["covers", "below.json"], 1, "no seed crosses core/node/src/limits.rs debt_work");
+    assert_sim_prints(dir, &["covers", "below.json"], 1, "no seed crosses core/node/src/limits.rs debt_work");
     all["counters"]["runs_check_availability"] = 27.into();
     std::fs::write(dir.join("rare.json"), all.to_string()).unwrap();
-    check(dir, &["covers", "rare.json"], 1, "67.5 %   70.0 %  TOO RARE");
+    assert_sim_prints(dir, &["covers", "rare.json"], 1, "67.5 %   70.0 %  TOO RARE");
 }
 
 #[test]
@@ -189,13 +195,13 @@ fn failover_times_are_compared_with_the_recorded_baseline() {
         report["failovers"] = serde_json::from_str(&format!(r#"{{"crash_to_writes":{histogram}}}"#)).unwrap();
         std::fs::write(dir.join(name), report.to_string()).unwrap();
     }
-    check(dir, &["failover", "usual"], 2, "cannot read sim/cli/failover.toml");
-    check(dir, &["failover", "usual", "--update"], 0, "crash_to_writes = { median = 1.00, p99 = 2.00 }");
-    check(dir, &["failover", "similar"], 0, "1.10");
-    check(dir, &["failover", "slow"], 1, "1.00  SLOWER");
-    check(dir, &["failover", "slow-tail"], 1, "2.00  SLOWER");
-    check(dir, &["failover", "fast"], 1, "FASTER");
-    check(dir, &["failover", "few"], 2, "has 5 samples of crash_to_writes");
+    assert_sim_prints(dir, &["failover", "usual"], 2, "cannot read sim/cli/failover.toml");
+    assert_sim_prints(dir, &["failover", "usual", "--update"], 0, "crash_to_writes = { median = 1.00, p99 = 2.00 }");
+    assert_sim_prints(dir, &["failover", "similar"], 0, "1.10");
+    assert_sim_prints(dir, &["failover", "slow"], 1, "1.00  SLOWER");
+    assert_sim_prints(dir, &["failover", "slow-tail"], 1, "2.00  SLOWER");
+    assert_sim_prints(dir, &["failover", "fast"], 1, "FASTER");
+    assert_sim_prints(dir, &["failover", "few"], 2, "has 5 samples of crash_to_writes");
 }
 
 #[test]
@@ -203,19 +209,22 @@ fn a_scenario_file_is_swept_over_seeds() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     std::fs::write(dir.join("good.ios"), "ios-scenario 1\nrun 100ms\ncalm\n").unwrap();
-    check(dir, &["--scenario", "good.ios", "--seeds", "0..3", "-v"], 0, "election timeouts (3 runs)");
-    assert!(check(dir, &["--scenario", "good.ios", "--seeds", "0..1"], 0, "leaders elected").lines().count() < 12);
+    assert_sim_prints(dir, &["--scenario", "good.ios", "--seeds", "0..3", "-v"], 0, "election timeouts (3 runs)");
+    assert!(
+        assert_sim_prints(dir, &["--scenario", "good.ios", "--seeds", "0..1"], 0, "leaders elected").lines().count()
+            < 12
+    );
     std::fs::write(dir.join("late.ios"), "ios-scenario 1\nrun 100ms\nliveness within=1ms\n").unwrap();
-    check(dir, &["--scenario", "late.ios", "--seeds", "4..6", "--no-shrink"], 1, "2 VIOLATIONS");
-    check(dir, &["replay", "scenarios/failing/late-5-liveness.ios"], 0, "as expected");
-    check(dir, &["--scenario", "absent.ios", "--seeds", "0..3"], 2, "cannot read absent.ios");
+    assert_sim_prints(dir, &["--scenario", "late.ios", "--seeds", "4..6", "--no-shrink"], 1, "2 VIOLATIONS");
+    assert_sim_prints(dir, &["replay", "scenarios/failing/late-5-liveness.ios"], 0, "as expected");
+    assert_sim_prints(dir, &["--scenario", "absent.ios", "--seeds", "0..3"], 2, "cannot read absent.ios");
 }
 
 #[test]
 fn one_run_prints_the_same_report_every_time() {
     let dir = tempfile::tempdir().unwrap();
-    let first = check(dir.path(), &["--seed", "42", "--profile", "calm", "-v"], 0, "verdict ok");
-    assert_eq!(first, check(dir.path(), &["--seed", "0x2a", "--profile", "calm", "-v"], 0, "checks"));
+    let first = assert_sim_prints(dir.path(), &["--seed", "42", "--profile", "calm", "-v"], 0, "verdict ok");
+    assert_eq!(first, assert_sim_prints(dir.path(), &["--seed", "0x2a", "--profile", "calm", "-v"], 0, "checks"));
     for part in ["happened", "view_changes", "answered", "digest"] {
         assert!(first.contains(part), "{part} is missing:\n{first}");
     }
@@ -227,14 +236,15 @@ fn overview_is_short_and_its_suggested_commands_work() {
     let dir = dir.path();
     std::fs::write(dir.join("good.ios"), "ios-scenario 1\nat 500ms c0 put k v\n").unwrap();
     for extra in [&[][..], &["--profile", "calm"], &["--scenario", "good.ios"]] {
-        let text = check(dir, &[&["--seed", "42"], extra].concat(), 0, "verdict ok");
+        let text = assert_sim_prints(dir, &[&["--seed", "42"], extra].concat(), 0, "verdict ok");
         assert!(text.lines().count() <= 12 && text.lines().all(|line| line.len() <= 120), "{text}");
         for part in ["faults", "elected", "answered", "the history is linearizable"] {
             assert!(text.contains(part), "{part} is missing:\n{text}");
         }
         let suggested = text.lines().filter_map(|line| line.split_once(" sim ")?.1.split('#').next());
-        let outputs: Vec<String> =
-            suggested.map(|command| check(dir, &command.split_whitespace().collect::<Vec<_>>(), 0, "")).collect();
+        let outputs: Vec<String> = suggested
+            .map(|command| assert_sim_prints(dir, &command.split_whitespace().collect::<Vec<_>>(), 0, ""))
+            .collect();
         let digest = &text.split_once("digest ").unwrap().1[..16];
         assert!(outputs.len() == 3 && outputs[2].contains(digest), "{outputs:?}");
     }
@@ -245,29 +255,30 @@ fn overview_is_short_and_its_suggested_commands_work() {
 fn the_output_of_show_replays_with_the_verdict_and_digest_of_its_seed() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let verdict = |arguments: &[&str]| check(dir, arguments, 0, "digest").split_once(": ").unwrap().1.to_owned();
+    let verdict =
+        |arguments: &[&str]| assert_sim_prints(dir, arguments, 0, "digest").split_once(": ").unwrap().1.to_owned();
     for seed in ["0", "1", "2"] {
-        let shown = check(dir, &["show", seed], 0, "\ngenerated\n");
+        let shown = assert_sim_prints(dir, &["show", seed], 0, "\ngenerated\n");
         std::fs::write(dir.join("shown.ios"), shown).unwrap();
         assert_eq!(verdict(&["replay", "shown.ios"]), verdict(&["replay", "--seed", seed]));
     }
     std::fs::write(dir.join("idle.ios"), "generated\nwhen any leads nth=1000 heal").unwrap();
-    check(dir, &["replay", "idle.ios"], 0, "as expected");
+    assert_sim_prints(dir, &["replay", "idle.ios"], 0, "as expected");
 }
 
 #[test]
 fn commands_accept_a_seed_instead_of_a_file() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let scenario = check(dir, &["show", "--seed", "42"], 0, "ios-scenario 1");
+    let scenario = assert_sim_prints(dir, &["show", "--seed", "42"], 0, "ios-scenario 1");
     std::fs::write(dir.join("protocol seed 42"), scenario).unwrap();
-    let explanation = check(dir, &["explain", "--seed", "42", "--from", "0s"], 0, "What happened");
+    let explanation = assert_sim_prints(dir, &["explain", "--seed", "42", "--from", "0s"], 0, "What happened");
     assert_eq!(explanation.as_bytes(), sim(dir, &["explain", "protocol seed 42", "--from", "0s"]).stdout);
-    check(dir, &["replay", "--seed", "42"], 0, "protocol seed 42: as expected");
-    check(dir, &["check", "--seed", "42"], 0, "protocol seed 42: ok");
-    check(dir, &["shrink", "--seed", "42"], 2, "protocol seed 42 violates nothing");
-    check(dir, &["explain", "protocol seed 42", "--seed", "1", "--profile", "calm"], 2, "not to a file");
-    check(dir, &["explain"], 2, "<FILE>");
+    assert_sim_prints(dir, &["replay", "--seed", "42"], 0, "protocol seed 42: as expected");
+    assert_sim_prints(dir, &["check", "--seed", "42"], 0, "protocol seed 42: ok");
+    assert_sim_prints(dir, &["shrink", "--seed", "42"], 2, "protocol seed 42 violates nothing");
+    assert_sim_prints(dir, &["explain", "protocol seed 42", "--seed", "1", "--profile", "calm"], 2, "not to a file");
+    assert_sim_prints(dir, &["explain"], 2, "<FILE>");
 }
 
 #[test]
@@ -319,7 +330,7 @@ fn sweep_resumes_from_its_file() {
     // Results in the file are used without running the seeds again.
     std::fs::write(dir.join("done.jsonl"), done.replace("\"clusters\":50", "\"clusters\":49")).unwrap();
     assert_eq!(sweep(&["--resume", "done.jsonl"]).1["clusters"], 49);
-    check(dir, &["--seeds", "0..9", "--resume", "done.jsonl"], 2, "done.jsonl: written by another sweep");
+    assert_sim_prints(dir, &["--seeds", "0..9", "--resume", "done.jsonl"], 2, "done.jsonl: written by another sweep");
     let (head, _) = done.split_once('\n').unwrap();
     std::fs::write(dir.join("done.jsonl"), format!("{head}\n{{}}\n")).unwrap();
     assert_eq!(
@@ -338,15 +349,15 @@ fn a_replay_checks_the_expectation_and_that_every_line_had_an_effect() {
         std::fs::write(dir.join(name), format!("ios-scenario 1\n{lines}\n")).unwrap();
     };
     write("good.ios", "at 500ms c0 put k v\nafter c0.1 c1 get k");
-    check(dir, &["replay", "good.ios"], 0, "as expected, ok");
-    check(dir, &["--seed", "9", "--scenario", "good.ios"], 0, "verdict ok");
+    assert_sim_prints(dir, &["replay", "good.ios"], 0, "as expected, ok");
+    assert_sim_prints(dir, &["--seed", "9", "--scenario", "good.ios"], 0, "verdict ok");
     write("idle.ios", "when any leads nth=1000 heal");
-    check(dir, &["replay", "good.ios", "idle.ios"], 1, "never happened: when any leads nth=1000 heal");
-    check(dir, &["replay", "idle.ios", "--seed", "3"], 0, "a line never happened");
-    check(dir, &["explain", "idle.ios"], 1, "a line never happened");
-    check(dir, &["--scenario", "idle.ios", "--seeds", "0..1"], 1, "a line had no effect");
+    assert_sim_prints(dir, &["replay", "good.ios", "idle.ios"], 1, "never happened: when any leads nth=1000 heal");
+    assert_sim_prints(dir, &["replay", "idle.ios", "--seed", "3"], 0, "a line never happened");
+    assert_sim_prints(dir, &["explain", "idle.ios"], 1, "a line never happened");
+    assert_sim_prints(dir, &["--scenario", "idle.ios", "--seeds", "0..1"], 1, "a line had no effect");
     write("wrong.ios", "expect violation agreement\nat 500ms c0 put k v");
-    check(dir, &["replay", "wrong.ios"], 1, "expected violation agreement, but nothing was violated");
+    assert_sim_prints(dir, &["replay", "wrong.ios"], 1, "expected violation agreement, but nothing was violated");
 }
 
 #[test]
@@ -357,17 +368,17 @@ fn a_failing_scenario_is_shrunk() {
     let lines = "cluster nodes=5 clients=3\nworkload ops=60\nat 100ms crash n1 process for=80ms\n\
                  at 200ms pause leader for=50ms\nat 900ms c0 put a b\nrun 905ms\nliveness within=1us\n";
     std::fs::write(dir.join("large.ios"), format!("ios-scenario 1\nexpect violation liveness\n{lines}")).unwrap();
-    check(dir, &["shrink", "large.ios", "-o", "new/small.ios"], 0, "shrunk from 10 lines");
-    check(dir, &["replay", "new/small.ios"], 0, "as expected, violation liveness");
+    assert_sim_prints(dir, &["shrink", "large.ios", "-o", "new/small.ios"], 0, "shrunk from 10 lines");
+    assert_sim_prints(dir, &["replay", "new/small.ios"], 0, "as expected, violation liveness");
     let small = std::fs::read_to_string(dir.join("new/small.ios")).unwrap();
     assert!(small.contains("# Shrunk from 10 lines of large.ios.") && small.lines().count() < 10, "{small}");
-    check(dir, &["explain", "new/small.ios"], 0, "What mattered");
-    check(dir, &["explain", "new/small.ios", "--events"], 0, "verdict VIOLATION of liveness");
-    check(dir, &["shrink", "large.ios"], 0, "expect violation liveness");
-    check(dir, &["shrink", "large.ios", "--budget", "1"], 0, "the budget ran out");
+    assert_sim_prints(dir, &["explain", "new/small.ios"], 0, "What mattered");
+    assert_sim_prints(dir, &["explain", "new/small.ios", "--events"], 0, "verdict VIOLATION of liveness");
+    assert_sim_prints(dir, &["shrink", "large.ios"], 0, "expect violation liveness");
+    assert_sim_prints(dir, &["shrink", "large.ios", "--budget", "1"], 0, "the budget ran out");
     std::fs::write(dir.join("good.ios"), "ios-scenario 1\nrun 500ms\n").unwrap();
-    check(dir, &["shrink", "good.ios"], 2, "good.ios violates nothing");
-    check(dir, &["shrink", "absent.ios"], 2, "cannot read absent.ios");
+    assert_sim_prints(dir, &["shrink", "good.ios"], 2, "good.ios violates nothing");
+    assert_sim_prints(dir, &["shrink", "absent.ios"], 2, "cannot read absent.ios");
 }
 
 #[test]
@@ -379,19 +390,34 @@ fn a_diagram_is_made_of_passing_and_failing_runs() {
     };
     write("good.ios", "at 500ms c0 put k v");
     write("late.ios", "run 100ms\nliveness within=1ms");
-    check(dir, &["diagram", "good.ios", "-o", "good.html"], 0, "good.ios: ok");
-    check(dir, &["diagram", "late.ios", "-o", "late.html"], 0, "VIOLATION of liveness");
-    check(dir, &["diagram", "good.ios", "-o", "few.html", "--most", "50"], 0, "are left out: a page shows 50");
-    check(dir, &["diagram", "good.ios", "-o", "part.html", "--from", "490ms", "--to", "600ms"], 0, "asked for");
+    assert_sim_prints(dir, &["diagram", "good.ios", "-o", "good.html"], 0, "good.ios: ok");
+    assert_sim_prints(dir, &["diagram", "late.ios", "-o", "late.html"], 0, "VIOLATION of liveness");
+    assert_sim_prints(
+        dir,
+        &["diagram", "good.ios", "-o", "few.html", "--most", "50"],
+        0,
+        "are left out: a page shows 50",
+    );
+    assert_sim_prints(
+        dir,
+        &["diagram", "good.ios", "-o", "part.html", "--from", "490ms", "--to", "600ms"],
+        0,
+        "asked for",
+    );
     let page = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     assert!(page("good.html").contains("put k v") && page("late.html").contains("\"oracle\":\"liveness\""));
     assert!(page("few.html").len() < page("good.html").len());
-    check(dir, &["diagram", "good.ios"], 0, "saved as good.html");
-    check(dir, &["diagram", "absent.ios", "-o", "a.html"], 2, "cannot read absent.ios");
-    check(dir, &["diagram", "good.ios", "-o", "absent/a.html"], 2, "cannot write absent/a.html");
-    check(dir, &["diagram", "good.ios", "-o", "a.html", "--from", "2s", "--to", "1s"], 2, "later than --to");
-    check(dir, &["diagram", "good.ios", "-o", "a.html", "--from", "soon"], 2, "500ms");
-    check(dir, &["diagram", "good.ios", "-o", "a.html", "--most", "0"], 2, "a number above 0");
+    assert_sim_prints(dir, &["diagram", "good.ios"], 0, "saved as good.html");
+    assert_sim_prints(dir, &["diagram", "absent.ios", "-o", "a.html"], 2, "cannot read absent.ios");
+    assert_sim_prints(dir, &["diagram", "good.ios", "-o", "absent/a.html"], 2, "cannot write absent/a.html");
+    assert_sim_prints(
+        dir,
+        &["diagram", "good.ios", "-o", "a.html", "--from", "2s", "--to", "1s"],
+        2,
+        "later than --to",
+    );
+    assert_sim_prints(dir, &["diagram", "good.ios", "-o", "a.html", "--from", "soon"], 2, "500ms");
+    assert_sim_prints(dir, &["diagram", "good.ios", "-o", "a.html", "--most", "0"], 2, "a number above 0");
 }
 
 #[test]
@@ -401,7 +427,7 @@ fn a_summary_counts_the_operations_of_all_clients() {
         let text = format!("workload ops=20 {clients}\nat 1s crash all power\nrun 1200ms\nliveness off");
         std::fs::write(dir.path().join("a.ios"), text).unwrap();
         for seeds in ["--seed=1", "--seeds=1..2"] {
-            let summary = check(dir.path(), &["--scenario", "a.ios", seeds], 0, "verdict ok");
+            let summary = assert_sim_prints(dir.path(), &["--scenario", "a.ios", seeds], 0, "verdict ok");
             let line = summary.lines().find(|line| line.starts_with("clients")).unwrap();
             let numbers: Vec<u64> = line.split(' ').filter_map(|token| token.parse().ok()).collect();
             assert_eq!(numbers[0], numbers[1..4].iter().sum::<u64>(), "{line}");
@@ -427,11 +453,11 @@ fn a_seed_is_generated_and_repeats_its_run() {
 #[test]
 fn the_histories_in_the_help_are_linearizable() {
     let dir = tempfile::tempdir().unwrap();
-    let help = check(dir.path(), &["check", "--help"], 0, "");
+    let help = assert_sim_prints(dir.path(), &["check", "--help"], 0, "");
     for format in ["json", "edn", "jepsen"] {
         let example = help.split("\n\n").find_map(|block| block.strip_prefix(&format!("{format}:\n"))).unwrap();
         std::fs::write(dir.path().join(format), example).unwrap();
-        check(dir.path(), &["check", format], 0, "2 operations");
+        assert_sim_prints(dir.path(), &["check", format], 0, "2 operations");
     }
 }
 
@@ -441,29 +467,29 @@ fn a_long_explanation_names_the_command_for_its_details() {
     let dir = dir.path();
     let text = "workload ops=20\nat 1s pause n0 for=1ms times=40 gap=1ms\nat 2s crash all power for=2s\nrun 5s";
     std::fs::write(dir.join("a.ios"), text).unwrap();
-    let overview = check(dir, &["explain", "a.ios"], 0, "OUTAGE");
+    let overview = assert_sim_prints(dir, &["explain", "a.ios"], 0, "OUTAGE");
     let command: Vec<&str> = overview.split_once(": sim ").unwrap().1.split_whitespace().collect();
-    let details = check(dir, &command, 0, "campaigns for view");
+    let details = assert_sim_prints(dir, &command, 0, "campaigns for view");
     assert!(!overview.contains("campaigns") && !details.contains("is paused"), "{overview}{details}");
-    check(dir, &["explain", "a.ios", "--from", "1h"], 2, "later than the end of the run");
+    assert_sim_prints(dir, &["explain", "a.ios", "--from", "1h"], 2, "later than the end of the run");
 }
 
 #[test]
 fn time_limit_exits_with_3() {
     let dir = tempfile::tempdir().unwrap();
-    check(dir.path(), &["--seeds", "0..1000000", "--for", "0s"], 3, "0 clusters");
+    assert_sim_prints(dir.path(), &["--seeds", "0..1000000", "--for", "0s"], 3, "0 clusters");
 }
 
 #[test]
 fn list_command_prints_known_names_and_show_command_prints_a_scenario() {
     let dir = tempfile::tempdir().unwrap();
-    let text = check(dir.path(), &["list"], 0, "linearizability       A single store");
-    let help = check(dir.path(), &["--help"], 0, "");
+    let text = assert_sim_prints(dir.path(), &["list"], 0, "linearizability       A single store");
+    let help = assert_sim_prints(dir.path(), &["--help"], 0, "");
     let (for_users, for_maintainers) = help.split_once("for maintainers").unwrap();
     assert!(for_users.contains("\n  replay") && for_maintainers.contains("\n  mutants"), "{help}");
     assert!(text.contains("crashes_power") && text.contains("view_changes"), "{text}");
-    check(dir.path(), &["show", "7"], 0, "ios-scenario 1");
-    check(dir.path(), &["show", "7", "--profile", "beyond"], 0, "beyond=on");
+    assert_sim_prints(dir.path(), &["show", "7"], 0, "ios-scenario 1");
+    assert_sim_prints(dir.path(), &["show", "7", "--profile", "beyond"], 0, "beyond=on");
 }
 
 #[test]
@@ -476,14 +502,14 @@ fn checking_histories_of_other_systems_sets_the_exit_code() {
     std::fs::write(dir.join("bad.log"), log.replace(":read\t3", ":read\t4")).unwrap();
     std::fs::write(dir.join("torn.log"), log.replace(":ok\t:read\t3", ":ok")).unwrap();
     std::fs::write(dir.join("bytes.edn"), [b'{', 0xff]).unwrap();
-    check(dir, &["check", "good.log"], 0, "good.log: ok (register, 2 operations, zones");
-    check(dir, &["check", "good.log", "bad.log"], 1, "bad.log: illegal (register, 2 operations");
-    check(dir, &["check", "--json", "bad.log"], 1, "\"verdict\":\"illegal\"");
-    check(dir, &["check", "torn.log"], 2, "torn.log: line 4: expected");
-    check(dir, &["check", "bytes.edn"], 2, "bytes.edn: line 1: expected text in UTF-8");
-    check(dir, &["check", "absent.edn"], 2, "cannot read absent.edn");
-    check(dir, &["check", "--format", "csv", "good.log"], 2, "jepsen, edn, json");
-    check(dir, &["check", "--model", "queue", "good.log"], 2, "kv-append");
+    assert_sim_prints(dir, &["check", "good.log"], 0, "good.log: ok (register, 2 operations, zones");
+    assert_sim_prints(dir, &["check", "good.log", "bad.log"], 1, "bad.log: illegal (register, 2 operations");
+    assert_sim_prints(dir, &["check", "--json", "bad.log"], 1, "\"verdict\":\"illegal\"");
+    assert_sim_prints(dir, &["check", "torn.log"], 2, "torn.log: line 4: expected");
+    assert_sim_prints(dir, &["check", "bytes.edn"], 2, "bytes.edn: line 1: expected text in UTF-8");
+    assert_sim_prints(dir, &["check", "absent.edn"], 2, "cannot read absent.edn");
+    assert_sim_prints(dir, &["check", "--format", "csv", "good.log"], 2, "jepsen, edn, json");
+    assert_sim_prints(dir, &["check", "--model", "queue", "good.log"], 2, "kv-append");
 }
 
 #[test]
@@ -509,7 +535,8 @@ fn output_in_docs_matches_real_runs() {
 #[test]
 #[ignore = "nightly"]
 fn a_rehearsal_prints_the_waits_and_the_latencies_in_each_zone() {
-    let text = check(Path::new(env!("CARGO_MANIFEST_DIR")), &["replay", "tests/rehearsal.ios"], 0, "as expected");
+    let text =
+        assert_sim_prints(Path::new(env!("CARGO_MANIFEST_DIR")), &["replay", "tests/rehearsal.ios"], 0, "as expected");
     let times = |row: &str| -> Vec<u64> {
         let line = text.lines().find_map(|line| line.trim_start().strip_prefix(row)).expect(&text);
         line.split(' ').filter_map(|token| token.parse().ok()).collect()
@@ -530,7 +557,7 @@ fn a_rehearsal_reports_an_outage_when_the_quorum_is_lost() {
     let text = "zones east=n0,n1,c0 west=n2,c1\nround-trips east/west=40ms\nsyncs east=20ms\nnetwork delay=10us\n\
                 client-network delay=10us\nworkload ops=100 reads=0% think=200ms\nat 3s crash east power for=2s\n";
     std::fs::write(dir.path().join("stop.ios"), text).unwrap();
-    let report = check(dir.path(), &["replay", "stop.ios"], 0, "lose east     stops: no write is done in ");
+    let report = assert_sim_prints(dir.path(), &["replay", "stop.ios"], 0, "lose east     stops: no write is done in ");
     assert!(report.contains("a write takes 20 ms in east, 60 ms in west"), "{report}");
     assert!(report.contains("east returns  longest wait "), "{report}");
 }

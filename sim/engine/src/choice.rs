@@ -23,7 +23,7 @@ pub enum Stream {
     /// Whether a message is exempt from in-order delivery on its link.
     Reorder,
     /// Whether a copy of a message arrives much later, and when.
-    Late,
+    LateDuplicate,
     /// The duration of a disk operation.
     DiskLatency,
     /// Whether a disk operation takes much longer than usual.
@@ -31,9 +31,9 @@ pub enum Stream {
     /// The outcome of an unsynced write in a power loss.
     WriteEffect,
     /// The sectors of a torn write that reach the disk.
-    Tear,
+    TornSectors,
     /// Which bytes of a disk are corrupted, and their new contents.
-    Rot,
+    BitRot,
     /// The random seed that a node gets at its start.
     NodeSeed,
     /// The random id of a data directory.
@@ -43,11 +43,11 @@ pub enum Stream {
     /// The contents of a generated client operation.
     Operation,
     /// The pause of a client before its next operation.
-    Think,
+    ThinkTime,
     /// The order of events that are due at the same time.
-    Order,
+    EventOrder,
     /// The start time of a node.
-    Start,
+    StartTime,
     /// Whether a run is selected for an additional check, such as a second run to compare digests.
     Sample,
     /// Whether and how a frame is corrupted in transit.
@@ -68,11 +68,11 @@ pub enum Stream {
     /// The contents of a request to a service other than the store.
     Request,
     /// The requests of a bank client, and the pauses between them.
-    Transfer,
+    BankTransfer,
     /// Whether a member starts with an older software version.
     SoftwareVersion,
     /// Whether an operator forces a change of the configuration.
-    Force,
+    ForcedChange,
     /// The timing of etcd clients, and the members that they connect to.
     Etcd = 64,
     /// When a member is audited, and which one.
@@ -192,7 +192,7 @@ mod tests {
     fn adjacent_keys_are_uncorrelated() {
         let chooser = Chooser::new(1);
         for bit in 0..64 {
-            let ones = (0..4096).filter(|i| chooser.u64(Stream::Think, &[*i, 5]) >> bit & 1 == 1).count();
+            let ones = (0..4096).filter(|i| chooser.u64(Stream::ThinkTime, &[*i, 5]) >> bit & 1 == 1).count();
             assert!((1850..2250).contains(&ones), "bit {bit} is set {ones} times of 4096");
         }
     }

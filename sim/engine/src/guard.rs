@@ -20,7 +20,7 @@ thread_local! {
 
 /// Calls `run`. The first value is its result, or `None` if it panicked. The second value is the message of the last
 /// panic, even if that panic was caught inside `run`.
-fn guarded<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
+fn catch_panic<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let previous_hook = std::panic::take_hook();
@@ -39,7 +39,7 @@ fn guarded<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
 
 /// Runs a scenario. A panic, such as a failed assertion in a node, is reported as a violation.
 pub fn run_catching_panics(run: &mut impl FnMut(&Scenario) -> Outcome, scenario: &Scenario) -> Outcome {
-    let (result, message) = guarded(|| run(scenario));
+    let (result, message) = catch_panic(|| run(scenario));
     let text = format!("an assertion failed: {message}");
     match result {
         Some(mut outcome) => {

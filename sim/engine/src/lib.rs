@@ -113,7 +113,7 @@ pub mod internals {
         pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, failure};
     }
     pub mod describe {
-        pub use crate::describe::{cited, summarize};
+        pub use crate::describe::{format_for_violation, summarize};
     }
     pub mod workloads {
         pub use crate::workloads::{

@@ -160,7 +160,7 @@ impl Oracle {
     pub const COUNT: usize = Oracle::ALL.len();
 
     /// Whether the oracle decides at the end of a run. The others report at the event that violates the property.
-    pub fn needs_a_whole_run(self) -> bool {
+    pub fn decides_at_end_of_run(self) -> bool {
         matches!(self, Oracle::Linearizability | Oracle::Liveness | Oracle::Determinism)
     }
 }
@@ -204,7 +204,7 @@ impl Violation {
     ///
     /// Empty for an oracle that checks a whole run, so that all violations of such an oracle count as the same defect.
     pub fn property(&self) -> String {
-        if self.oracle.needs_a_whole_run() {
+        if self.oracle.decides_at_end_of_run() {
             return String::new();
         }
         if self.oracle == Oracle::Assertion {

@@ -67,11 +67,11 @@ counters! {
     /// Messages delivered a second time much later.
     MessagesLate: Fault = "messages_late",
     /// Messages corrupted in transit.
-    FramesDamaged: Fault = "frames_damaged",
+    FramesCorrupted: Fault = "frames_damaged",
     /// Messages lost because their link was at capacity.
     MessagesOverflowed: Fault = "messages_overflowed",
     /// Messages held back by a clogged link, which delivers them later.
-    MessagesStuck: Fault = "messages_stuck",
+    MessagesClogged: Fault = "messages_stuck",
     /// Messages delayed because other links have priority, or because their link was chosen to be slow.
     MessagesDeprioritized: Fault = "messages_outranked",
     /// Messages lost to a partition, an isolation or a cut.
@@ -89,9 +89,9 @@ counters! {
     /// Changes of message priorities during a run.
     PrioritiesChanged: Fault = "priorities_changed",
     /// Process crashes, which keep the page cache.
-    CrashesProcess: Fault = "crashes_process",
+    ProcessCrashes: Fault = "crashes_process",
     /// Power losses of members.
-    CrashesPower: Fault = "crashes_power",
+    PowerLosses: Fault = "crashes_power",
     /// Crashes of stable members in the liveness phase, after the cluster had repaired itself.
     CrashesAfterRepair: Fault = "last_crashes",
     /// Crashes in the middle of a node's step, before all its outputs were performed.
@@ -121,15 +121,15 @@ counters! {
     /// Files that could not be created or extended on a full disk.
     DiskFullErrors: Fault = "files_without_room",
     /// Journal records whose body was corrupted by bit rot.
-    RotBody: Fault = "rot_body",
+    BitRotInBody: Fault = "rot_body",
     /// Id slots (the second copies of record headers) corrupted by bit rot.
-    RotSlot: Fault = "rot_slot",
+    BitRotInSlot: Fault = "rot_slot",
     /// Slots of the identity file corrupted by bit rot.
-    RotIdentity: Fault = "rot_identity",
+    BitRotInIdentity: Fault = "rot_identity",
     /// Snapshots corrupted by bit rot.
-    RotSnapshot: Fault = "rot_snapshot",
+    BitRotInSnapshot: Fault = "rot_snapshot",
     /// Whole log files corrupted by bit rot.
-    RotSegment: Fault = "rot_segment",
+    BitRotInSegment: Fault = "rot_segment",
     /// Disks whose unreadable bytes became readable again.
     DisksMadeReadable: Fault = "disks_mended",
     /// Disks that lost everything.
@@ -137,7 +137,7 @@ counters! {
     /// Disks replaced by an empty disk, which then joined the cluster.
     DisksReplaced: Fault = "disks_replaced",
     /// Disks that lost data they had reported as synced.
-    SyncsForgotten: Fault = "syncs_forgotten",
+    SyncedDataLosses: Fault = "syncs_forgotten",
     /// Restores of an old disk copy that the peers could detect, because they knew a later incarnation.
     OldCopiesDetectable: Fault = "copies_known",
     /// Restores of an old disk copy that nobody could detect.
@@ -149,7 +149,7 @@ counters! {
     /// Clocks that jumped backward, so that time stood still for their node.
     ClockJumpsBackward: Fault = "clocks_held_back",
     /// Times that some machines got a wrong time of day.
-    DatesSet: Fault = "dates_set",
+    WallClocksSetWrong: Fault = "dates_set",
     /// Nodes whose links were slow.
     LinksSlow: Fault = "links_slow",
     /// Pauses of a client.
@@ -180,11 +180,11 @@ counters! {
     MembersThrottled: Fault = "narrowed",
 
     /// Injections of bit rot and disk wipes that the fault budget did not allow.
-    RotRefused: Protocol = "rot_refused",
+    BitRotOverBudget: Protocol = "rot_refused",
     /// False sync reports that the fault budget did not allow.
-    LiesRefused: Protocol = "lies_refused",
+    FalseSyncsOverBudget: Protocol = "lies_refused",
     /// Restores of old copies that the fault budget did not allow.
-    CopiesRefused: Protocol = "copies_refused",
+    OldCopiesOverBudget: Protocol = "copies_refused",
     /// Nodes that stopped themselves because peers detected that they ran on an old copy of their disk.
     OldCopiesRejected: Protocol = "copies_turned_away",
     /// Pre-votes that members started.
@@ -264,7 +264,7 @@ counters! {
     /// Ignored messages from peers.
     Ignored: Protocol = "ignored",
     /// Links that a member rejected.
-    LinksRefused: Protocol = "links_refused",
+    LinksRejected: Protocol = "links_refused",
     /// Reads that a leader queued until a quorum confirms its leadership.
     LeaderReads: Protocol = "reads_noted",
     /// Requests for a read index that a follower sent and the leader responded to.
@@ -278,7 +278,7 @@ counters! {
     /// Leader reads that arrived after the lease had expired, for example after a pause.
     ReadsAfterLeaseExpiry: Protocol = "leases_lapsed",
     /// Requests for a promise that were rejected because of a lease.
-    PromisesRefusedByLease: Protocol = "leases_heeded",
+    PromisesRejectedByLease: Protocol = "leases_heeded",
     /// Watches begun by clients.
     Watches: Protocol = "watches",
     /// Events that clients got.
@@ -294,18 +294,18 @@ counters! {
     /// Client sessions that expired.
     SessionsExpired: Protocol = "sessions_expired",
     /// Times that a node could not start because its disk was too corrupt.
-    OpensRefused: Protocol = "opens_refused",
+    StartsFailedByCorruption: Protocol = "opens_refused",
     /// Nodes that stopped themselves because of a disk error.
     Fenced: Protocol = "fenced",
 
     /// Operations of all clients that got a reply, including those of locks, users, archives and etcd's other methods.
-    AllAnswered: Client = "all_answered",
+    AllReplied: Client = "all_answered",
     /// Operations of all clients that failed and are known to have had no effect.
     AllNotDone: Client = "all_not_done",
     /// Operations that got a reply, among those in the history that is checked for linearizability.
     Replied: Client = "answered",
     /// Client reads that got a reply.
-    ReadsAnswered: Client = "reads_answered",
+    ReadsReplied: Client = "reads_answered",
     /// Quorum reads (read mode `participant`) that got a reply.
     ParticipantReads: Client = "participant_reads",
     /// Stale reads that got a reply.
@@ -447,7 +447,7 @@ pub struct Outcome {
     pub checks: Checks,
     /// The steps of the proved model that the run has exercised. Empty unless the oracle `refinement` is on.
     pub model_steps: StepCounts,
-    /// The durations of the failovers that were timed at the end of the run (see [`Scenario::has_calm_stretch`]).
+    /// The durations of the failovers that were timed at the end of the run (see [`Scenario::has_calm_phase`]).
     pub failovers: Vec<Sample>,
     /// For each line of the plan, whether its action was performed.
     pub fired: Vec<bool>,

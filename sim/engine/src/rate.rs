@@ -6,12 +6,12 @@ use iosdb_core::Nanos;
 const SECOND: u128 = 1_000_000_000;
 
 /// The time needed to transfer `bytes` at `rate`.
-pub fn time_for(bytes: u64, rate: u64) -> Nanos {
+pub fn time_to_transfer(bytes: u64, rate: u64) -> Nanos {
     Nanos((u128::from(bytes) * SECOND).checked_div(rate.into()).unwrap_or(0) as u64)
 }
 
 /// The number of bytes transferred in `time` at `rate`.
-pub fn bytes_in(time: Nanos, rate: u64) -> u64 {
+pub fn bytes_transferred_in(time: Nanos, rate: u64) -> u64 {
     (u128::from(time.0) * u128::from(rate) / SECOND) as u64
 }
 

@@ -7,7 +7,7 @@ use crate::{
     choice::{Chooser, Stream, mix},
     coverage::{CoverageCounts, features::PairCounts},
     failover::FailoverTimes,
-    generator::{Profile, generate, upgrades::with_operator},
+    generator::{Profile, generate, upgrades::with_upgrade_actions},
     oracle::{Checks, Oracle, Violation},
     outcome::{Counters, MessageCounts, Outcome, StepCounts},
     scenario::{Expect, Refinement, Scenario},
@@ -40,7 +40,7 @@ pub struct Shard {
 
 impl Shard {
     /// The only shard of a sweep that is not divided.
-    pub const WHOLE: Shard = Shard { index: 0, of: 1 };
+    pub const ALL_SEEDS: Shard = Shard { index: 0, of: 1 };
 
     /// How many of `seeds` belong to this shard.
     pub fn count(self, seeds: &Range<u64>) -> u64 {
@@ -117,7 +117,7 @@ impl Campaign {
         self.digest = self.digest.wrapping_add(mix(mix(seed) ^ outcome.digest));
     }
 
-    fn join(&mut self, other: Campaign) {
+    fn merge(&mut self, other: Campaign) {
         self.runs += other.runs;
         self.runs_with_idle_lines += other.runs_with_idle_lines;
         self.events += other.events;
@@ -156,7 +156,7 @@ impl ScenarioSource {
             }
             ScenarioSource::Fixed(scenario) => Scenario { seed, ..Scenario::clone(scenario) },
             ScenarioSource::Service { old_version, version } => {
-                with_operator(&generate(registry, Profile::Service, seed), *old_version, *version)
+                with_upgrade_actions(&generate(registry, Profile::Service, seed), *old_version, *version)
             }
         }
     }
@@ -220,7 +220,7 @@ impl Sweep {
                     self.run_seed(new_runner, &mut runner, self.shard.seed(&self.seeds, position), &mut subtotal);
                 progress(failed);
             }
-            sum.lock().expect("no thread panics while it adds its subtotal").join(subtotal);
+            sum.lock().expect("no thread panics while it adds its subtotal").merge(subtotal);
         };
         std::thread::scope(|scope| {
             for _ in 0..self.jobs.max(1) {
@@ -250,7 +250,7 @@ impl Sweep {
                 campaign.checks.count(Oracle::Determinism);
                 campaign.checked_runs.count(Oracle::Determinism);
                 let second = new_runner().run(&scenario);
-                determinism::compare(&outcome, &second, &mut || runner.trace(&scenario))
+                determinism::compare_runs(&outcome, &second, &mut || runner.trace(&scenario))
             } else {
                 None
             }
@@ -317,20 +317,20 @@ mod tests {
 
     #[test]
     fn result_is_independent_of_threads_and_shards() {
-        let whole = sweep(3..40, Shard::WHOLE, 1);
+        let whole = sweep(3..40, Shard::ALL_SEEDS, 1);
         assert_eq!(whole.runs, 37);
         assert_eq!(whole.counters.get(Counter::Proposed), (3..40).filter(|seed| *seed != 13).sum::<u64>());
-        assert_eq!(whole, sweep(3..40, Shard::WHOLE, 3));
+        assert_eq!(whole, sweep(3..40, Shard::ALL_SEEDS, 3));
         for of in [2, 5, 50] {
             let mut sum = Campaign::default();
             for index in 0..of {
-                sum.join(sweep(3..40, Shard { index, of }, 2));
+                sum.merge(sweep(3..40, Shard { index, of }, 2));
             }
             sum.failures.sort_by_key(|failure| failure.seed);
             sum.is_complete = true;
             assert_eq!(sum, whole, "{of} shards");
         }
-        assert_ne!(whole.digest, sweep(3..39, Shard::WHOLE, 1).digest);
+        assert_ne!(whole.digest, sweep(3..39, Shard::ALL_SEEDS, 1).digest);
     }
 
     #[test]
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn panic_is_a_violation_and_failed_scenario_expects_its_violation() {
-        let campaign = sweep(0..30, Shard::WHOLE, 2);
+        let campaign = sweep(0..30, Shard::ALL_SEEDS, 2);
         let found: Vec<_> = campaign.failures.iter().map(|failure| (failure.seed, failure.violation.oracle)).collect();
         assert_eq!(found, [(13, Oracle::Health), (20, Oracle::Agreement)]);
         let text = &campaign.failures[0].violation.text;
@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn chunks_add_up_to_the_whole_sweep() {
         for (seeds, shard) in
-            [(0..100, Shard::WHOLE), (7..100, Shard { index: 2, of: 3 }), (0..5, Shard { index: 1, of: 2 })]
+            [(0..100, Shard::ALL_SEEDS), (7..100, Shard { index: 2, of: 3 }), (0..5, Shard { index: 1, of: 2 })]
         {
             let sweep = Sweep { source: Profile::Calm.into(), seeds, shard, jobs: 1 };
             let seeds = |sweep: &Sweep| -> Vec<u64> {
@@ -374,7 +374,7 @@ mod tests {
 
     #[test]
     fn sweep_stopped_early_is_reported_as_incomplete() {
-        let sweep = Sweep { source: Profile::Service.into(), seeds: 0..100, shard: Shard::WHOLE, jobs: 2 };
+        let sweep = Sweep { source: Profile::Service.into(), seeds: 0..100, shard: Shard::ALL_SEEDS, jobs: 2 };
         let done = AtomicU64::new(0);
         let should_stop = || done.load(Ordering::Relaxed) >= 5;
         let campaign = sweep.run(&|| FakeRunner(fake_outcome), &should_stop, &|_| {

@@ -14,18 +14,18 @@ pub struct Model {
     pub sorts: Vec<Sort>,
     pub symbols: Vec<Symbol>,
     pub variables: Vec<Variable>,
-    pub axioms: Vec<Named>,
+    pub axioms: Vec<NamedFormula>,
     pub actions: Vec<Action>,
     /// The conjunction of the invariants is inductive.
-    pub invariants: Vec<Named>,
+    pub invariants: Vec<NamedFormula>,
     /// Each lemma follows from the invariants and the earlier lemmas.
-    pub lemmas: Vec<Named>,
+    pub lemmas: Vec<NamedFormula>,
     /// Each theorem follows from the invariants and the lemmas.
-    pub theorems: Vec<Named>,
+    pub theorems: Vec<NamedFormula>,
     /// The sizes to try in the search for an example. Each element is one attempt, and gives the size of each sort.
     pub example_sizes: Vec<Vec<usize>>,
     /// Constraints that make examples plausible. No proof assumes them.
-    pub example_rules: Vec<Named>,
+    pub example_rules: Vec<NamedFormula>,
 }
 
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ pub struct Variable {
 }
 
 #[derive(Clone, Debug)]
-pub struct Named {
+pub struct NamedFormula {
     pub name: String,
     pub formula: Formula,
     /// The invariants and lemmas that contain an `exists` and are needed to prove this formula. Those without an
@@ -70,7 +70,7 @@ pub struct Named {
 pub struct Action {
     pub name: String,
     pub parameters: Vec<VariableId>,
-    pub guards: Vec<Named>,
+    pub guards: Vec<NamedFormula>,
     /// The conditions of all updates read the state before the action. If two updates affect one tuple, the later one
     /// wins.
     pub updates: Vec<Update>,

@@ -98,7 +98,7 @@ impl Browser {
     }
 
     /// Opens the page of the console at `address`, such as `/keys`, and waits until the page has drawn all its data.
-    pub fn view(&mut self, address: &str) {
+    pub fn open_console_page(&mut self, address: &str) {
         self.wait("document.querySelector('main').id");
         self.run(&format!("window.previous = document.querySelector('main'); location.hash = {}", json!(address)));
         self.wait("!previous.isConnected && document.querySelector('main').ariaBusy == 'false'");
@@ -122,7 +122,7 @@ impl Browser {
     /// Waits until an element that matches `selector` shows `text`.
     #[track_caller]
     pub fn expect(&mut self, selector: &str, text: &str) {
-        self.wait(&find(selector, text));
+        self.wait(&find_element_script(selector, text));
     }
 
     /// Clicks an element that matches `selector` and shows `text`, once it is enabled and not covered.
@@ -137,7 +137,7 @@ impl Browser {
             it.click();
             return true;
         }";
-        self.wait(&format!("({click})({})", find(selector, text)));
+        self.wait(&format!("({click})({})", find_element_script(selector, text)));
         self.clicks += 1;
     }
 
@@ -167,7 +167,7 @@ pub enum Key {
 }
 
 /// A JavaScript expression for the first visible element that matches `selector` and shows `text`.
-fn find(selector: &str, text: &str) -> String {
+fn find_element_script(selector: &str, text: &str) -> String {
     let shows = format!("it.checkVisibility() && it.textContent.includes({})", json!(text));
     format!("[...document.querySelectorAll({})].find(it => {shows})", json!(selector))
 }

@@ -18,7 +18,7 @@ fn header(package: &str) -> String {
     format!("//! Generated from the definitions of `{package}` in `core/gateway/proto`.\n\n")
 }
 
-fn files(root: &Path) -> Vec<String> {
+fn proto_files(root: &Path) -> Vec<String> {
     let ios_files = fs::read_dir(root.join("proto/ios")).expect("the directory exists");
     let mut ios_files: Vec<String> =
         ios_files.map(|file| format!("ios/{}", file.unwrap().file_name().display())).collect();
@@ -34,7 +34,7 @@ fn main() {
 
 fn check_messages(root: &Path) {
     let mut compiler = protox::Compiler::new([root.join("proto")]).expect("the directory exists");
-    compiler.include_imports(true).open_files(files(root)).expect("the definitions are valid");
+    compiler.include_imports(true).open_files(proto_files(root)).expect("the definitions are valid");
     let definitions = compiler.file_descriptor_set();
     let mut config = prost_build::Config::new();
     config.bytes(["."]).disable_comments(["."]).btree_map(["."]);
@@ -51,7 +51,7 @@ fn check_messages(root: &Path) {
 
 fn check_openapi(root: &Path) {
     let mut compiler = protox::Compiler::new([root.join("proto")]).expect("the directory exists");
-    compiler.include_source_info(true).open_files(files(root)).expect("the definitions are valid");
+    compiler.include_source_info(true).open_files(proto_files(root)).expect("the definitions are valid");
     let path = root.join("../../docs/reference/openapi.json");
     let mut document = serde_json::from_slice(&fs::read(&path).expect("the file exists")).expect("the file is JSON");
     openapi::update(&mut document, &compiler.descriptor_pool());

@@ -17,7 +17,7 @@ pub fn update(document: &mut Value, pool: &DescriptorPool) {
     document["paths"].as_object_mut().unwrap().retain(|path, _| !path.starts_with("/v3/"));
     for service in pool.services() {
         for method in service.methods().filter(|method| method.full_name() != UNSERVED) {
-            for (position, path) in paths(pool, &method).into_iter().enumerate() {
+            for (position, path) in http_paths(pool, &method).into_iter().enumerate() {
                 document["paths"][path] = json!({"post": operation(&method, position, &mut schemas)});
             }
         }
@@ -27,7 +27,7 @@ pub fn update(document: &mut Value, pool: &DescriptorPool) {
 }
 
 /// The path of a method, and its aliases.
-fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
+fn http_paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
     let options = method.options();
     let rule = options.get_extension(&pool.get_extension_by_name("google.api.http").unwrap());
     let aliases = rule.as_message().unwrap().get_field_by_name("additional_bindings").unwrap();
@@ -38,10 +38,11 @@ fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
 
 fn operation(method: &MethodDescriptor, path_number: usize, schemas: &mut Schemas) -> Value {
     let content = |schema| json!({"application/json": {"schema": schema}});
-    let request = message(&method.input(), schemas);
-    let reply = message(&method.output(), schemas);
+    let request = add_message_schema(&method.input(), schemas);
+    let reply = add_message_schema(&method.output(), schemas);
     let (description, reply, error) = if method.is_server_streaming() {
-        let line = json!({"anyOf": [{"type": "object", "properties": {"result": reply}}, reference("StreamError")]});
+        let line =
+            json!({"anyOf": [{"type": "object", "properties": {"result": reply}}, schema_reference("StreamError")]});
         ("A stream of JSON objects, one per line.", line, "StreamError")
     } else {
         ("Done.", reply, "Error")
@@ -59,27 +60,27 @@ fn operation(method: &MethodDescriptor, path_number: usize, schemas: &mut Schema
     with_comment(operation, &method.parent_file(), method.path())
 }
 
-fn reference(schema: &str) -> Value {
+fn schema_reference(schema: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{schema}")})
 }
 
 /// Adds the schema of a message, and returns a reference to it.
-fn message(message: &MessageDescriptor, schemas: &mut Schemas) -> Value {
+fn add_message_schema(message: &MessageDescriptor, schemas: &mut Schemas) -> Value {
     let name = message.full_name();
     if !schemas.contains_key(name) {
         // A message type can be recursive, as a transaction is. Reserving the name before visiting the fields ends the
         // recursion.
         schemas.insert(name.to_owned(), Value::Null);
         let properties = Map::from_iter(
-            message.fields().map(|descriptor| (descriptor.name().to_owned(), field(&descriptor, schemas))),
+            message.fields().map(|descriptor| (descriptor.name().to_owned(), field_schema(&descriptor, schemas))),
         );
         let schema = json!({"type": "object", "properties": properties});
         schemas[name] = with_comment(schema, &message.parent_file(), message.path());
     }
-    reference(name)
+    schema_reference(name)
 }
 
-fn field(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
+fn field_schema(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
     let item = match field.kind() {
         Kind::Bool => json!({"type": "boolean"}),
         Kind::String => json!({"type": "string"}),
@@ -90,7 +91,7 @@ fn field(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
         Kind::Enum(enumeration) => {
             json!({"type": "string", "enum": Vec::from_iter(enumeration.values().map(|value| value.name().to_owned()))})
         }
-        Kind::Message(inner) if !field.is_map() => message(&inner, schemas),
+        Kind::Message(inner) if !field.is_map() => add_message_schema(&inner, schemas),
         other => panic!("{}: there is no schema for {other:?}", field.full_name()),
     };
     let schema = if field.is_list() { json!({"type": "array", "items": item}) } else { item };

@@ -29,9 +29,9 @@ const TTL: Duration = Duration::from_secs(3600);
 /// The address of a member, with the protocol and the certificates to use for it.
 pub struct Address {
     pub socket_address: SocketAddr,
-    pub is_native: bool,
+    pub uses_native_protocol: bool,
     /// With TLS: the paths of the authority's certificate, the user's certificate, and its key.
-    pub files: Option<[String; 3]>,
+    pub tls_files: Option<[String; 3]>,
 }
 
 #[derive(Clone)]
@@ -53,11 +53,15 @@ pub enum HeldLock {
 impl Address {
     /// Creates a client as a new process would: it reads its certificates, and has no TLS session to resume.
     pub async fn connect(&self) -> Result<Client, BoxError> {
-        Ok(if self.is_native { Client::Ios(self.store(None)?) } else { Client::Etcd(self.grpc().await?) })
+        Ok(if self.uses_native_protocol {
+            Client::Ios(self.connect_native(None)?)
+        } else {
+            Client::Etcd(self.connect_grpc().await?)
+        })
     }
 
-    pub async fn grpc(&self) -> Result<Grpc<Channel>, BoxError> {
-        let endpoint = match &self.files {
+    pub async fn connect_grpc(&self) -> Result<Grpc<Channel>, BoxError> {
+        let endpoint = match &self.tls_files {
             None => etcd::endpoint(self.socket_address)?,
             Some([authority, certificate, key]) => {
                 let tls = ClientTlsConfig::new()
@@ -69,8 +73,8 @@ impl Address {
         Ok(Grpc::new(endpoint.connect().await?))
     }
 
-    fn store(&self, credentials: Option<Credentials>) -> Result<Store, BoxError> {
-        let tls = self.files.as_ref().map(|[ca, certificate, key]| Tls::with_certificate(ca, certificate, key));
+    fn connect_native(&self, credentials: Option<Credentials>) -> Result<Store, BoxError> {
+        let tls = self.tls_files.as_ref().map(|[ca, certificate, key]| Tls::with_certificate(ca, certificate, key));
         let options = ClientOptions { credentials, ..ClientOptions::default() };
         Ok(Store::with_tls([self.socket_address], TIMEOUT, options, tls.transpose()?)?)
     }
@@ -78,11 +82,11 @@ impl Address {
     /// Connects, logs in with a password, and makes a serializable read of `key`. The read is included because the Ios
     /// client has no separate login call.
     pub async fn log_in(&self, key: &str) -> Result<(), BoxError> {
-        if self.is_native {
+        if self.uses_native_protocol {
             let credentials = Credentials { user: USER.into(), password: PASSWORD.into() };
-            return Client::Ios(self.store(Some(credentials))?).get(key, true).await;
+            return Client::Ios(self.connect_native(Some(credentials))?).get(key, true).await;
         }
-        let mut grpc = self.grpc().await?;
+        let mut grpc = self.connect_grpc().await?;
         let login = AuthenticateRequest { name: USER.into(), password: PASSWORD.into() };
         let AuthenticateResponse { token } = call(&grpc, "/etcdserverpb.Auth/Authenticate", login).await?;
         let mut read = Request::new(RangeRequest { key: key.into(), serializable: true, ..Default::default() });
@@ -127,7 +131,7 @@ impl Client {
     }
 
     /// Reads the first `limit` keys that have `prefix`.
-    pub async fn page(&self, prefix: &str, limit: u32) -> Result<(), BoxError> {
+    pub async fn read_page(&self, prefix: &str, limit: u32) -> Result<(), BoxError> {
         let length = match self {
             Self::Etcd(grpc) => {
                 let (key, range_end) = prefix_range(prefix);
@@ -140,7 +144,7 @@ impl Client {
     }
 
     /// Grants a lease, and returns its id.
-    pub async fn grant(&self) -> Result<i64, BoxError> {
+    pub async fn grant_lease(&self) -> Result<i64, BoxError> {
         match self {
             Self::Etcd(grpc) => {
                 let request = LeaseGrantRequest { ttl: TTL.as_secs() as i64 };
@@ -150,7 +154,7 @@ impl Client {
         }
     }
 
-    pub async fn refresh(&self, id: i64) -> Result<(), BoxError> {
+    pub async fn refresh_lease(&self, id: i64) -> Result<(), BoxError> {
         let is_alive = match self {
             // Open a stream for each refresh, like `KeepAliveOnce` of etcd's client. On a shared stream, etcd would
             // serve the refreshes one after the other.
@@ -189,7 +193,7 @@ impl Client {
     pub async fn lock(self, name: String) -> Result<HeldLock, BoxError> {
         match &self {
             Self::Etcd(grpc) => {
-                let request = LockRequest { name: name.into(), lease: self.grant().await? };
+                let request = LockRequest { name: name.into(), lease: self.grant_lease().await? };
                 let LockResponse { key } = call(grpc, "/v3lockpb.Lock/Lock", request).await?;
                 Ok(HeldLock::Etcd(grpc.clone(), key))
             }

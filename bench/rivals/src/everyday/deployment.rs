@@ -62,7 +62,7 @@ impl Deployment {
 
     /// Waits for a leader, adds the user if there is TLS, and writes all keys.
     pub async fn prepare(&mut self) -> Result<Term, BoxError> {
-        let leader = self.await_term().await?.leader;
+        let leader = self.wait_for_term().await?.leader;
         if self.network.certificates.is_some() {
             with_timeout(self.enable_users(leader)).await?;
         }
@@ -78,16 +78,16 @@ impl Deployment {
             }));
         }
         tasks.join_all().await.into_iter().collect::<Result<(), _>>()?;
-        self.await_term().await
+        self.wait_for_term().await
     }
 
     pub fn address(&self, member: usize) -> Address {
-        let is_native = self.contender == Contender::Ios;
-        let address = if is_native { self.members.native[member] } else { self.members.etcd[member] };
-        Address { socket_address: address, is_native, files: self.files(USER) }
+        let uses_native_protocol = self.contender == Contender::Ios;
+        let address = if uses_native_protocol { self.members.native[member] } else { self.members.etcd[member] };
+        Address { socket_address: address, uses_native_protocol, tls_files: self.tls_files(USER) }
     }
 
-    pub async fn await_term(&mut self) -> Result<Term, BoxError> {
+    pub async fn wait_for_term(&mut self) -> Result<Term, BoxError> {
         let addresses = self.addresses_for_root();
         self.servers.wait_for(async || with_timeout(current_term(&addresses)).await.ok()).await
     }
@@ -102,17 +102,17 @@ impl Deployment {
     fn addresses_for_root(&self) -> [Address; 3] {
         self.members.etcd.map(|address| Address {
             socket_address: address,
-            is_native: false,
-            files: self.files("root"),
+            uses_native_protocol: false,
+            tls_files: self.tls_files("root"),
         })
     }
 
-    fn files(&self, user: &str) -> Option<[String; 3]> {
-        self.network.certificates.as_ref().map(|certificates| certificates.of_user(user))
+    fn tls_files(&self, user: &str) -> Option<[String; 3]> {
+        self.network.certificates.as_ref().map(|certificates| certificates.user_tls_files(user))
     }
 
     async fn enable_users(&self, leader: usize) -> Result<(), BoxError> {
-        let root = self.addresses_for_root()[leader].grpc().await?;
+        let root = self.addresses_for_root()[leader].connect_grpc().await?;
         let () = call(&root, "/etcdserverpb.Auth/RoleAdd", AuthRoleAddRequest { name: USER.into() }).await?;
         let (key, range_end) = prefix_range(PREFIX);
         let permission = Permission { kind: READ_WRITE, key, range_end };
@@ -140,7 +140,7 @@ impl Drop for Deployment {
 async fn current_term(addresses: &[Address]) -> Result<Term, BoxError> {
     let mut statuses = Vec::new();
     for address in addresses {
-        statuses.push(etcd::status(&mut address.grpc().await?).await?);
+        statuses.push(etcd::status(&mut address.connect_grpc().await?).await?);
     }
     let leader =
         statuses.iter().position(|candidate| statuses.iter().all(|other| other.leader == candidate.header.member));

@@ -16,7 +16,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(10);
 /// The shortest period of measurement.
 const WINDOW_MIN: Duration = Duration::from_secs(60);
 
-pub struct Idle {
+pub struct IdleMeasurement {
     clusters: Vec<IdleCluster>,
     since: Instant,
 }
@@ -28,7 +28,7 @@ struct IdleCluster {
     before: Usage,
 }
 
-impl Idle {
+impl IdleMeasurement {
     pub async fn start(paths: &Paths) -> Result<Self, BoxError> {
         eprintln!("starting the idle clusters");
         let mut clusters = Vec::new();
@@ -37,7 +37,7 @@ impl Idle {
                 let mut deployment = Deployment::spawn(contender, paths, Network::default()).await?;
                 let term = deployment.prepare().await?;
                 if has_lease {
-                    with_timeout(deployment.address(term.leader).connect().await?.grant()).await?;
+                    with_timeout(deployment.address(term.leader).connect().await?.grant_lease()).await?;
                 }
                 clusters.push(IdleCluster { deployment, term, has_lease, before: Usage::default() });
             }
@@ -56,7 +56,7 @@ impl Idle {
         eprintln!("the idle clusters were observed for {seconds:.0} s");
         for IdleCluster { deployment, term, has_lease, before } in self.clusters {
             let after = deployment.servers.usage()?;
-            let memory: u64 = (0..3).map(|member| deployment.servers.memory(member)[0]).sum();
+            let memory: u64 = (0..3).map(|member| deployment.servers.memory(member).current_bytes).sum();
             deployment.check_term(term).await?;
             for (resource, total) in [
                 (Resource::Cpu, (after.cpu_us - before.cpu_us) as f64 / 1e6 / seconds * 100.0),

@@ -15,11 +15,11 @@ use crate::{
     cluster::{Paths, etcd_title},
     ios,
     network::{self, Network},
-    report::machine,
+    report::describe_machine,
 };
 use clap::{Args, ValueEnum, value_parser};
 use deployment::Deployment;
-use idle::Idle;
+use idle::IdleMeasurement;
 use matrix::{Condition, Contender, Operation, Role, Row, Security};
 use operations::Application;
 use report::Results;
@@ -84,7 +84,7 @@ pub async fn compare(options: &Options, rounds: u32, paths: &Paths) -> Result<()
     let etcd = etcd_title().await?;
     let results = LocalSet::new().run_until(measure(options, rounds, paths)).await?;
     println!("{}", results.markdown(&etcd));
-    println!("Medians over {rounds} rounds. In brackets: the ratio to etcd. {}", machine());
+    println!("Medians over {rounds} rounds. In brackets: the ratio to etcd. {}", describe_machine());
     if let Some([median, p99]) = network::lateness_ms() {
         println!("Delayed messages were late by {median:.2} ms in the median, and {p99:.2} ms at the 99th percentile.");
     }
@@ -96,13 +96,13 @@ pub async fn compare(options: &Options, rounds: u32, paths: &Paths) -> Result<()
 
 async fn measure(options: &Options, rounds: u32, paths: &Paths) -> Result<Results, BoxError> {
     let mut results = Results::default();
-    let idle = if options.parts.contains(&Part::Idle) { Some(Idle::start(paths).await?) } else { None };
+    let idle = if options.parts.contains(&Part::Idle) { Some(IdleMeasurement::start(paths).await?) } else { None };
     if options.parts.contains(&Part::Latency) {
         for &round_trip_ms in &options.round_trips {
             for &security in &options.security {
                 if let Err(error) = measure_latency(options, rounds, paths, round_trip_ms, security, &mut results).await
                 {
-                    results.fail(format!("the clusters with {round_trip_ms} ms, {security}"), error);
+                    results.record_failure(format!("the clusters with {round_trip_ms} ms, {security}"), error);
                 }
             }
         }
@@ -113,7 +113,7 @@ async fn measure(options: &Options, rounds: u32, paths: &Paths) -> Result<Result
     if let Some(idle) = idle
         && let Err(error) = idle.finish(&mut results).await
     {
-        results.fail("the idle clusters".to_owned(), error);
+        results.record_failure("the idle clusters".to_owned(), error);
     }
     Ok(results)
 }

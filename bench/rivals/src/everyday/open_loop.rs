@@ -38,10 +38,10 @@ pub async fn run_round(
     operations: &[Operation],
     rate: u32,
 ) -> Result<Vec<Sample>, BoxError> {
-    let mix = mix(operations, rate as usize);
+    let mix = shuffled_operations(operations, rate as usize);
     let mut samples = Vec::new();
     for group in applications.chunks(if rate <= INTERLEAVED_RATE_MAX { applications.len() } else { 1 }) {
-        samples.extend(generate(group, mix.iter().copied(), rate).await?);
+        samples.extend(generate_load(group, mix.iter().copied(), rate).await?);
         sleep(PAUSE_BETWEEN_CONTENDERS).await;
     }
     if operations.contains(&Operation::Login) {
@@ -56,7 +56,7 @@ pub async fn run_round(
 }
 
 /// Returns the operations of one pass in random order. They last at least a second at `rate`, and include no login.
-fn mix(operations: &[Operation], rate: usize) -> Vec<Operation> {
+fn shuffled_operations(operations: &[Operation], rate: usize) -> Vec<Operation> {
     use Operation::{Handover, NewClient, Page, Refresh};
     let is_rare = |operation: &Operation| matches!(operation, Page | Refresh | Handover | NewClient);
     let (rare, mut common): (Vec<_>, Vec<_>) =
@@ -90,13 +90,13 @@ async fn measure_logins_under_load(
     };
     // The load is finite, because otherwise slow logins and a growing backlog would prolong each other.
     let operations = mix.repeat(2).into_iter().take_while(|_| !is_done.get());
-    let (load, ()) = tokio::join!(generate(slice::from_ref(application), operations, rate), logins);
+    let (load, ()) = tokio::join!(generate_load(slice::from_ref(application), operations, rate), logins);
     samples.extend(load?.into_iter().filter(|(.., outcome)| outcome.is_err()));
     Ok(samples)
 }
 
 /// Lets each application perform `operations` at `rate`.
-async fn generate(
+async fn generate_load(
     applications: &[Rc<Application>],
     operations: impl Iterator<Item = Operation>,
     rate: u32,
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn mix_has_every_operation_but_login() {
         let counts = |operations, rate| -> Vec<usize> {
-            let mix = mix(operations, rate);
+            let mix = shuffled_operations(operations, rate);
             Operation::value_variants()
                 .iter()
                 .map(|kind| mix.iter().filter(|operation| *operation == kind).count())

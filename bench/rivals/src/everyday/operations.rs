@@ -48,10 +48,10 @@ impl Application {
         let prefix = format!("{PREFIX}{:08x}/", fastrand::u32(..));
         // The first write of a client may be slower. `Operation::NewClient` measures that case, so exclude it here.
         writer.put(&key(0)).await?;
-        let lease = client.grant().await?;
+        let lease = client.grant_lease().await?;
         let (sender, events) = broadcast::channel(EVENTS_MAX);
         let mut watcher = JoinSet::new();
-        watcher.spawn_local(publish(observer.watch(&format!("{prefix}events/")).await?, sender));
+        watcher.spawn_local(forward_event_keys(observer.watch(&format!("{prefix}events/")).await?, sender));
         let mut locks = JoinSet::new();
         for number in 0..LOCKS {
             locks.spawn_local(ContendedLock::new(client.clone(), format!("{prefix}locks/{number}")));
@@ -82,10 +82,10 @@ impl Application {
             Operation::Transaction => self.client.create(&self.new_key("objects")).await?,
             Operation::Read => self.client.get(&key, false).await?,
             Operation::SerializableRead => self.observer.get(&key, true).await?,
-            Operation::Page => self.client.page(KEY_PREFIX, PAGE_KEYS).await?,
+            Operation::Page => self.client.read_page(KEY_PREFIX, PAGE_KEYS).await?,
             Operation::Event => return self.cause_event().await,
-            Operation::Grant => _ = self.client.grant().await?,
-            Operation::Refresh => self.client.refresh(self.lease).await?,
+            Operation::Grant => _ = self.client.grant_lease().await?,
+            Operation::Refresh => self.client.refresh_lease(self.lease).await?,
             Operation::Handover => {
                 let number = self.handovers.replace(self.handovers.get() + 1);
                 return self.locks[number % LOCKS].lock().await.hand_over().await;
@@ -116,7 +116,7 @@ impl Application {
 
 /// Forwards the keys of the watch's events to `events`. If the watch fails, the channel closes, so that all later
 /// `Operation::Event`s fail.
-async fn publish(mut watch: Watch, events: broadcast::Sender<Vec<u8>>) {
+async fn forward_event_keys(mut watch: Watch, events: broadcast::Sender<Vec<u8>>) {
     loop {
         match watch.next().await {
             Ok(keys) => keys.into_iter().for_each(|key| drop(events.send(key))),

@@ -21,10 +21,15 @@ pub async fn measure(rounds: u32, paths: &Paths, results: &mut Results) {
         for fault in [Fault::Kill, Fault::Freeze] {
             results.expect(Row::Failover(fault));
             for contender in Contender::ALL {
-                match start(contender, paths).await {
+                match measure_startup(contender, paths).await {
                     Ok((deployment, time)) => {
                         results.record_time(Row::Start, contender, round, Ok(time));
-                        results.record_time(Row::Failover(fault), contender, round, fail_over(deployment, fault).await);
+                        results.record_time(
+                            Row::Failover(fault),
+                            contender,
+                            round,
+                            measure_failover(deployment, fault).await,
+                        );
                     }
                     Err(error) => results.record_time(Row::Start, contender, round, Err(error)),
                 }
@@ -33,7 +38,7 @@ pub async fn measure(rounds: u32, paths: &Paths, results: &mut Results) {
     }
 }
 
-async fn start(contender: Contender, paths: &Paths) -> Result<(Deployment, Duration), BoxError> {
+async fn measure_startup(contender: Contender, paths: &Paths) -> Result<(Deployment, Duration), BoxError> {
     let deployment = Deployment::spawn(contender, paths, Network::default()).await?;
     let attempt = || {
         let address = deployment.address(fastrand::usize(..3));
@@ -43,8 +48,8 @@ async fn start(contender: Contender, paths: &Paths) -> Result<(Deployment, Durat
     Ok((deployment, time))
 }
 
-async fn fail_over(mut deployment: Deployment, fault: Fault) -> Result<Duration, BoxError> {
-    let term = deployment.await_term().await?;
+async fn measure_failover(mut deployment: Deployment, fault: Fault) -> Result<Duration, BoxError> {
+    let term = deployment.wait_for_term().await?;
     let client = deployment.address(term.member(Role::Follower)).connect().await?;
     with_timeout(client.put(&key(0))).await?;
     // Wait for a random time, so that the fault can occur at any point between two heartbeats.

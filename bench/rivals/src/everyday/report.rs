@@ -52,11 +52,11 @@ impl Results {
     pub fn record_time(&mut self, row: Row, contender: Contender, round: u32, outcome: Result<Duration, BoxError>) {
         self.record(row, contender, round, outcome.as_ref().map_or(f64::INFINITY, |time| time.as_secs_f64() * 1000.0));
         if let Err(error) = outcome {
-            self.fail(format!("{row}, {contender}"), error);
+            self.record_failure(format!("{row}, {contender}"), error);
         }
     }
 
-    pub fn fail(&mut self, measurement: String, error: BoxError) {
+    pub fn record_failure(&mut self, measurement: String, error: BoxError) {
         self.failures.entry(measurement).or_insert((0, error)).0 += 1;
     }
 
@@ -84,14 +84,14 @@ impl Results {
                 text += &heading(&title);
                 last_title = title;
             }
-            text += &self.line(&label, *row);
+            text += &self.format_row(&label, *row);
         }
         text += &format!(
             "\n## Where etcd wins beyond noise\nThe median of Ios is more than {NOISE_PERCENT} % higher, and it is \
              higher in at least {ROUNDS_PERCENT} % of the rounds.\n\n"
         );
-        text += &list(self.losses());
-        text += &format!("\n## Failed or missing\n{}", list(self.problems()));
+        text += &markdown_list(self.losses());
+        text += &format!("\n## Failed or missing\n{}", markdown_list(self.problems()));
         text + "\n## Summary\n" + &self.summary(heading)
     }
 
@@ -103,17 +103,18 @@ impl Results {
             Row::Latency(condition, _) => Some(*condition),
             _ => None,
         });
-        let shown = conditions.min_by_key(|condition| condition.role != Role::Follower);
-        let mut text = heading(&shown.map_or("loopback, plain".to_owned(), |condition| condition.to_string()));
+        let summary_condition = conditions.min_by_key(|condition| condition.role != Role::Follower);
+        let mut text =
+            heading(&summary_condition.map_or("loopback, plain".to_owned(), |condition| condition.to_string()));
         for &row in self.rows.keys() {
             match row {
                 Row::Latency(condition, operation @ (Put | Read | Event | Refresh | Handover))
-                    if Some(condition) == shown =>
+                    if Some(condition) == summary_condition =>
                 {
-                    text += &self.line(&operation.to_string(), row)
+                    text += &self.format_row(&operation.to_string(), row)
                 }
                 Row::Latency(..) | Row::Idle { has_lease: true, .. } => {}
-                _ => text += &self.line(&row.to_string(), row),
+                _ => text += &self.format_row(&row.to_string(), row),
             }
         }
         for (label, exempt) in [("refresh", &[Refresh][..]), ("refresh and login", &[Refresh, Login])] {
@@ -151,7 +152,7 @@ impl Results {
         losses
     }
 
-    fn line(&self, label: &str, row: Row) -> String {
+    fn format_row(&self, label: &str, row: Row) -> String {
         format!("| {label} | {} |\n", Contender::ALL.map(|contender| self.format_cell(row, contender)).join(" | "))
     }
 
@@ -184,7 +185,7 @@ impl Results {
     }
 }
 
-fn list(items: Vec<String>) -> String {
+fn markdown_list(items: Vec<String>) -> String {
     if items.is_empty() { "None.\n".to_owned() } else { format!("- {}\n", items.join("\n- ")) }
 }
 

@@ -11,7 +11,7 @@ pub const API_SERVERS: usize = 3;
 
 /// Counts of incorrectly delivered events for one API server.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Faults {
+pub struct DeliveryErrors {
     pub lost: u64,
     pub duplicated: u64,
     /// Events that arrived after a later event or progress notification on the same watch.
@@ -35,7 +35,7 @@ pub struct Checker {
     /// The revision after which the watches start.
     base: i64,
     revisions: Vec<RevisionRecord>,
-    faults: [Faults; API_SERVERS],
+    faults: [DeliveryErrors; API_SERVERS],
 }
 
 impl Checker {
@@ -66,7 +66,7 @@ impl Checker {
     }
 
     /// Counts the incorrectly delivered events of each API server. `final_revision` is the store's last revision.
-    pub fn faults(&self, final_revision: i64) -> [Faults; API_SERVERS] {
+    pub fn delivery_errors(&self, final_revision: i64) -> [DeliveryErrors; API_SERVERS] {
         std::array::from_fn(|api_server| {
             let mut faults = self.faults[api_server];
             faults.lost += (final_revision - self.revision()).max(0) as u64;
@@ -112,8 +112,8 @@ mod tests {
             checker.record_event(0, watch_revision, event);
             watch_revision = watch_revision.max(event.kv.mod_revision);
         }
-        let [Faults { lost, duplicated, reordered, wrong }, other, _] = checker.faults(13);
-        assert_eq!(other, Faults { lost: 3, ..Default::default() }, "each API server needs its own events");
+        let [DeliveryErrors { lost, duplicated, reordered, wrong }, other, _] = checker.delivery_errors(13);
+        assert_eq!(other, DeliveryErrors { lost: 3, ..Default::default() }, "each API server needs its own events");
         [lost, duplicated, reordered, wrong]
     }
 
@@ -154,6 +154,6 @@ mod tests {
         checker.record_write(11, b"a");
         checker.record_write(11, b"b");
         checker.record_event(0, 10, &update(11, "b"));
-        assert_eq!(checker.faults(11)[0].lost, 1);
+        assert_eq!(checker.delivery_errors(11)[0].lost, 1);
     }
 }

@@ -12,7 +12,7 @@ mod plot;
 
 use crate::{
     BoxError,
-    cluster::{Paths, await_leader, start_etcd_api},
+    cluster::{Paths, start_etcd_api, wait_for_leader},
     disk::Disk,
     servers::Servers,
     systems::System,
@@ -20,8 +20,8 @@ use crate::{
 use clap::{Args, value_parser};
 use client::Client;
 use monitor::Monitor;
-use objects::{Kind, Objects};
-use report::{Outcome, Stats};
+use objects::{ObjectKind, Objects};
+use report::{Stats, SystemResults};
 use std::{
     fs,
     net::SocketAddr,
@@ -100,7 +100,7 @@ impl Run {
     }
 
     /// Scales an interval of a full-length run to the duration of this run.
-    fn scaled(&self, seconds: u32) -> Duration {
+    fn scaled_interval(&self, seconds: u32) -> Duration {
         self.duration.min(FULL_DURATION) * seconds / FULL_DURATION.as_secs() as u32
     }
 }
@@ -135,10 +135,15 @@ pub async fn compare(
     if failures.is_empty() { Ok(()) } else { Err(format!("failed:\n  {}", failures.join("\n  ")).into()) }
 }
 
-async fn measure(options: &Options, duration: Duration, system: System, paths: &Paths) -> Result<Outcome, BoxError> {
+async fn measure(
+    options: &Options,
+    duration: Duration,
+    system: System,
+    paths: &Paths,
+) -> Result<SystemResults, BoxError> {
     let mut servers = Servers::new(&paths.data)?;
     let (title, members) = start_etcd_api(system, &mut servers, paths).await?;
-    await_leader(&mut servers, &members).await?;
+    wait_for_leader(&mut servers, &members).await?;
     let run = Arc::new(Run {
         options: options.clone(),
         duration,
@@ -156,26 +161,26 @@ async fn measure(options: &Options, duration: Duration, system: System, paths: &
         background.spawn(monitor::poll_member(run.clone(), member, system != System::Etcd));
     }
     let mut monitor = Monitor { run: run.clone(), servers, disk: Disk::containing(&paths.data)? };
-    let (preload, _) = monitor.observe(&format!("{title}, preload"), false, writes::preload(&run)).await?;
+    let (preload, _) = monitor.run_phase(&format!("{title}, preload"), false, writes::preload(&run)).await?;
 
     let lease = writes::grant_lease(&run).await?;
     let revision = reads::current_revision(&run).await?;
     run.stats().begin_load(revision);
     for api_server in 0..checker::API_SERVERS {
-        for kind in Kind::ALL {
+        for kind in ObjectKind::ALL {
             background.spawn(watches::watch(run.clone(), api_server, kind, revision));
         }
     }
     let start = Instant::now();
     let mut readers = reads::spawn_periodic(&run, start);
-    let (load, samples) = monitor.observe(&title, options.kill, writes::generate(&run, start, lease)).await?;
+    let (load, samples) = monitor.run_phase(&title, options.kill, writes::generate_load(&run, start, lease)).await?;
     while let Some(joined) = readers.join_next().await {
         joined?;
     }
-    monitor::await_restart(&run).await;
+    monitor::wait_for_restart(&run).await;
     let events = watches::drain(&run).await?;
     let stats = std::mem::take(&mut *run.stats());
     let retries = run.client.retries() + run.bulk_client.retries();
-    let object_bytes = run.objects.bytes() + stats.leased_events * Kind::Event.bytes();
-    Ok(Outcome { title, preload, load, samples, stats, events, retries, object_bytes })
+    let object_bytes = run.objects.bytes() + stats.leased_events * ObjectKind::Event.bytes();
+    Ok(SystemResults { title, preload, load, samples, stats, events, retries, object_bytes })
 }

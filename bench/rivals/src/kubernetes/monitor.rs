@@ -2,7 +2,7 @@
 
 use super::{
     Run, reads,
-    report::{Cost, MIB, Sample},
+    report::{MIB, PhaseCost, Sample},
 };
 use crate::{
     BoxError,
@@ -29,12 +29,12 @@ pub struct Monitor {
 impl Monitor {
     /// Runs one phase of the benchmark, and takes a sample every second. With `kill`, kills the leader halfway through,
     /// and restarts that member later.
-    pub async fn observe(
+    pub async fn run_phase(
         &mut self,
         label: &str,
         kill: bool,
         phase: impl Future<Output = Result<(), BoxError>>,
-    ) -> Result<(Cost, Vec<Sample>), BoxError> {
+    ) -> Result<(PhaseCost, Vec<Sample>), BoxError> {
         let start = Instant::now();
         let usage = self.servers.usage()?;
         let client_cpu_us = cpu_time_us("self")?;
@@ -73,9 +73,9 @@ impl Monitor {
         let after = self.servers.usage()?;
         let mut stats = self.run.stats();
         for member in (0..self.run.members.len()).filter(|member| self.servers.memory(*member)[0] == 0) {
-            stats.fail("members that have exited", self.servers.last_log_lines(member).join(" <- "));
+            stats.record_failure("members that have exited", self.servers.last_log_lines(member).join(" <- "));
         }
-        let cost = Cost {
+        let cost = PhaseCost {
             seconds: start.elapsed().as_secs_f64(),
             writes: std::mem::take(&mut stats.write_count) as f64,
             put_bytes: std::mem::take(&mut stats.put_bytes) as f64,
@@ -91,15 +91,15 @@ impl Monitor {
     fn sample(&self, start: Instant) -> Sample {
         let memory = [0, 1, 2].map(|member| self.servers.memory(member));
         let mut stats = self.run.stats();
-        for (peak, [_, highest]) in stats.peak_memory.iter_mut().zip(memory) {
-            *peak = highest.max(*peak);
+        for (peak, resident) in stats.peak_memory.iter_mut().zip(memory) {
+            *peak = resident.peak_bytes.max(*peak);
         }
         Sample {
             second: start.elapsed().as_secs_f64(),
             writes: stats.write_count,
             p99_ms: stats.writes.take_recent_p99_ms(),
             lag_p99_ms: stats.watch_lag.take_recent_p99_ms(),
-            memory: memory.map(|[current, _]| current),
+            memory: memory.map(|resident| resident.current_bytes),
             history_bytes: stats.history_bytes,
         }
     }
@@ -143,7 +143,7 @@ pub async fn poll_member(run: Arc<Run>, member: usize, is_ios: bool) {
     loop {
         let restarted = run.stats().restarted.filter(|(number, _)| *number == member);
         if let Some((_, restarted_at)) = restarted {
-            let get = etcd::call::<_, ()>(&mut grpc, RANGE, reads::heartbeat(0, 0));
+            let get = etcd::call::<_, ()>(&mut grpc, RANGE, reads::heartbeat_request(0, 0));
             if let Ok(Ok(())) = timeout(SAMPLE_INTERVAL, get).await {
                 let mut stats = run.stats();
                 stats.restarted = None;
@@ -168,12 +168,12 @@ pub async fn poll_member(run: Arc<Run>, member: usize, is_ios: bool) {
 }
 
 /// Waits until the restarted member responds again.
-pub async fn await_restart(run: &Run) {
+pub async fn wait_for_restart(run: &Run) {
     while run.stats().restarted.is_some_and(|(_, restarted_at)| restarted_at.elapsed() < RESTART_TIMEOUT) {
         sleep(POLL_INTERVAL).await;
     }
     let mut stats = run.stats();
     if stats.restarted.is_some() {
-        stats.fail("members that did not return", format!("no answer within {RESTART_TIMEOUT:?}"));
+        stats.record_failure("members that did not return", format!("no answer within {RESTART_TIMEOUT:?}"));
     }
 }

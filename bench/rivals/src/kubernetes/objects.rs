@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ObjectKind {
     /// The `Lease` object that a Kubernetes node renews to show that it is alive. It is not a lease of etcd.
     Heartbeat,
     Node,
@@ -14,44 +14,50 @@ pub enum Kind {
     Event,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 4] = [Kind::Heartbeat, Kind::Node, Kind::Pod, Kind::Event];
+struct ObjectLayout {
+    prefix: &'static str,
+    key_len: usize,
+    value_len: usize,
+}
 
-    /// The prefix of the keys, and the lengths of a key and a value.
-    fn layout(self) -> (&'static str, usize, usize) {
-        match self {
-            Kind::Heartbeat => ("/registry/leases/kube-node-lease/", 74, 567),
-            Kind::Node => ("/registry/minions/", 59, 5115),
-            Kind::Pod => ("/registry/pods/", 43, 3674),
-            Kind::Event => ("/registry/events/", 62, 554),
-        }
+impl ObjectKind {
+    pub const ALL: [ObjectKind; 4] = [ObjectKind::Heartbeat, ObjectKind::Node, ObjectKind::Pod, ObjectKind::Event];
+
+    fn layout(self) -> ObjectLayout {
+        let (prefix, key_len, value_len) = match self {
+            ObjectKind::Heartbeat => ("/registry/leases/kube-node-lease/", 74, 567),
+            ObjectKind::Node => ("/registry/minions/", 59, 5115),
+            ObjectKind::Pod => ("/registry/pods/", 43, 3674),
+            ObjectKind::Event => ("/registry/events/", 62, 554),
+        };
+        ObjectLayout { prefix, key_len, value_len }
     }
 
     /// The size of a key with its value.
     pub fn bytes(self) -> u64 {
-        (self.layout().1 + self.layout().2) as u64
+        (self.layout().key_len + self.layout().value_len) as u64
     }
 
     /// A request for all objects of this kind.
     pub fn range(self) -> RangeRequest {
-        let prefix = self.layout().0;
+        let prefix = self.layout().prefix;
         // The end of the prefix range: '0' follows '/' in ASCII.
         let range_end = format!("{}0", prefix.trim_end_matches('/')).into();
         RangeRequest { key: prefix.into(), range_end, ..Default::default() }
     }
 
     pub fn key(self, id: u64) -> Vec<u8> {
-        let (prefix, length, _) = self.layout();
+        let ObjectLayout { prefix, key_len, .. } = self.layout();
         // Scramble the id: real names have random parts, so writes do not arrive in key order.
         let mut key = format!("{prefix}{:016x}", id.wrapping_mul(0x9e37_79b9_7f4a_7c15)).into_bytes();
-        key.resize(length, b'x');
+        key.resize(key_len, b'x');
         key
     }
 
     /// Generates a value of pseudo-random bytes that depend on the object. Two versions of one object differ at three
     /// positions, in 8 bytes each. The first position holds `sent_at`.
     pub fn value(self, id: u64, version: u64, sent_at: Duration) -> Vec<u8> {
-        let length = self.layout().2;
+        let length = self.layout().value_len;
         let mut value = vec![0; length];
         let mut rng = fastrand::Rng::with_seed(id << 2 | self as u64).fork();
         rng.fill(&mut value);
@@ -64,7 +70,7 @@ impl Kind {
     }
 }
 
-/// Extracts the timestamp from a value made by [`Kind::value`].
+/// Extracts the timestamp from a value made by [`ObjectKind::value`].
 pub fn sent_at(value: &[u8]) -> Option<Duration> {
     Some(Duration::from_micros(u64::from_le_bytes(*value.first_chunk()?)))
 }
@@ -93,11 +99,11 @@ impl Objects {
         Self(counts.map(|count| (0..count).map(|id| Mutex::new(Object { id, ..Default::default() })).collect()))
     }
 
-    pub fn of(&self, kind: Kind) -> &[Mutex<Object>] {
+    pub fn of_kind(&self, kind: ObjectKind) -> &[Mutex<Object>] {
         &self.0[kind as usize]
     }
 
     pub fn bytes(&self) -> u64 {
-        Kind::ALL.iter().map(|kind| self.of(*kind).len() as u64 * kind.bytes()).sum()
+        ObjectKind::ALL.iter().map(|kind| self.of_kind(*kind).len() as u64 * kind.bytes()).sum()
     }
 }

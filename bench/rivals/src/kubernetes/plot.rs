@@ -1,6 +1,6 @@
 //! Plots latency, watch lag and memory over time, as SVG.
 
-use super::report::{MIB, Outcome, Sample};
+use super::report::{MIB, Sample, SystemResults};
 use crate::{BoxError, report::format_rounded};
 use plotters::{
     coord::{
@@ -17,7 +17,7 @@ const COLOURS: [RGBColor; 2] = [RGBColor(0, 114, 178), RGBColor(230, 159, 0)];
 
 type Metric = fn(&Sample) -> f64;
 
-pub fn draw(outcomes: &[Outcome]) -> Result<String, BoxError> {
+pub fn draw(outcomes: &[SystemResults]) -> Result<String, BoxError> {
     let values = |metric: Metric| outcomes.iter().flat_map(|outcome| &outcome.samples).map(metric);
     let highest = |metric| values(metric).fold(1.0, f64::max);
     // The axis is logarithmic, because on a linear one the spike of an election would flatten everything else. The
@@ -43,7 +43,7 @@ fn chart<Y: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>>(
     area: &DrawingArea<SVGBackend<'_>, Shift>,
     y_label: &str,
     range: Y,
-    outcomes: &[Outcome],
+    outcomes: &[SystemResults],
     metric: Metric,
 ) -> Result<(), BoxError> {
     let seconds = outcomes.iter().map(|outcome| outcome.load.seconds).fold(1.0, f64::max);

@@ -1,6 +1,6 @@
 //! Everything that an API server does besides writes and watches: gets, counts, compactions and a list.
 
-use super::{Run, objects::Kind};
+use super::{Run, objects::ObjectKind};
 use crate::{
     BoxError,
     etcd::{RANGE, messages::*},
@@ -20,12 +20,12 @@ const COMPACTION_INTERVAL_SECONDS: u32 = 300;
 const FIRST_COMPACTION_SECONDS: u32 = 120;
 
 /// A request that reads the heartbeat of a Kubernetes node. Revision 0 means the current revision.
-pub fn heartbeat(node: u64, revision: i64) -> RangeRequest {
-    RangeRequest { key: Kind::Heartbeat.key(node), revision, ..Default::default() }
+pub fn heartbeat_request(node: u64, revision: i64) -> RangeRequest {
+    RangeRequest { key: ObjectKind::Heartbeat.key(node), revision, ..Default::default() }
 }
 
 async fn read_heartbeat(run: &Run, node: u64, revision: i64) -> Result<RangeResponse, Status> {
-    let response: RangeResponse = run.client.call(RANGE, &heartbeat(node, revision)).await?;
+    let response: RangeResponse = run.client.call(RANGE, &heartbeat_request(node, revision)).await?;
     if response.kvs.len() == 1 { Ok(response) } else { Err(Status::data_loss("a heartbeat is missing")) }
 }
 
@@ -37,7 +37,7 @@ pub async fn get(run: Arc<Run>, node: u64, due_at: Instant) {
     let in_progress_at_start = run.stats().in_progress;
     match read_heartbeat(&run, node, 0).await {
         Ok(_) => run.stats().record_get(in_progress_at_start, due_at.elapsed()),
-        Err(error) => run.stats().fail("gets that failed for good", error),
+        Err(error) => run.stats().record_failure("gets that failed for good", error),
     }
 }
 
@@ -45,13 +45,13 @@ pub async fn get(run: Arc<Run>, node: u64, due_at: Instant) {
 pub fn spawn_periodic(run: &Arc<Run>, start: Instant) -> JoinSet<()> {
     async fn checked(run: Arc<Run>, check: &'static str, task: impl Future<Output = Result<(), BoxError>>) {
         if let Err(error) = task.await {
-            run.stats().fail(check, error);
+            run.stats().record_failure(check, error);
         }
     }
     let mut tasks = JoinSet::new();
-    tasks.spawn(checked(run.clone(), "failed counts", count(run.clone(), start)));
-    tasks.spawn(checked(run.clone(), "failed compactions", compact(run.clone(), start)));
-    tasks.spawn(checked(run.clone(), "failed lists", list(run.clone(), start)));
+    tasks.spawn(checked(run.clone(), "failed counts", count_periodically(run.clone(), start)));
+    tasks.spawn(checked(run.clone(), "failed compactions", compact_periodically(run.clone(), start)));
+    tasks.spawn(checked(run.clone(), "failed lists", run_full_list(run.clone(), start)));
     tasks.spawn(checked(run.clone(), "failed reads of an old revision", read_old_revision(run.clone(), start)));
     tasks
 }
@@ -65,31 +65,33 @@ async fn wait_unless_run_is_over(run: &Run, start: Instant, due_at: Instant) -> 
     is_within
 }
 
-async fn count(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
-    let mut due_at = start + run.scaled(COUNT_INTERVAL_SECONDS) / 2;
+async fn count_periodically(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
+    let mut due_at = start + run.scaled_interval(COUNT_INTERVAL_SECONDS) / 2;
     while wait_unless_run_is_over(&run, start, due_at).await {
-        for kind in Kind::ALL {
+        for kind in ObjectKind::ALL {
             let request = RangeRequest { count_only: true, ..kind.range() };
             let RangeResponse { count, .. } = run.bulk_client.call(RANGE, &request).await?;
-            if matches!(kind, Kind::Heartbeat | Kind::Node) && count != run.objects.of(kind).len() as i64 {
+            if matches!(kind, ObjectKind::Heartbeat | ObjectKind::Node)
+                && count != run.objects.of_kind(kind).len() as i64
+            {
                 return Err(format!("wrong count: {count} objects of the kind {kind:?}").into());
             }
         }
-        due_at += run.scaled(COUNT_INTERVAL_SECONDS);
+        due_at += run.scaled_interval(COUNT_INTERVAL_SECONDS);
     }
     Ok(())
 }
 
 /// Compacts periodically, each time to the revision that was current one period earlier, as Kubernetes does.
-async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
+async fn compact_periodically(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     let mut revision = run.stats().checker.revision();
-    let mut due_at = start + run.scaled(FIRST_COMPACTION_SECONDS);
+    let mut due_at = start + run.scaled_interval(FIRST_COMPACTION_SECONDS);
     while wait_unless_run_is_over(&run, start, due_at).await {
         // With `physical`, the call lasts until the compaction is done. So the report can tell which gets overlap the
         // compaction.
         let request = CompactionRequest { revision, physical: true };
         revision = run.stats().checker.revision();
-        due_at = Instant::now() + run.scaled(COMPACTION_INTERVAL_SECONDS);
+        due_at = Instant::now() + run.scaled_interval(COMPACTION_INTERVAL_SECONDS);
         run.stats().in_progress.compaction = true;
         let outcome = run.bulk_client.call::<_, ()>("/etcdserverpb.KV/Compact", &request).await;
         // Give the other members time to finish their compaction.
@@ -101,7 +103,7 @@ async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     Ok(())
 }
 
-async fn list(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
+async fn run_full_list(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     sleep_until(start + run.duration * 3 / 10).await;
     let started_at = Instant::now();
     run.stats().in_progress.list = true;
@@ -114,7 +116,7 @@ async fn list(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
 
 async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
     let mut revision = 0;
-    for kind in Kind::ALL {
+    for kind in ObjectKind::ALL {
         let mut request = RangeRequest { limit: KEYS_PER_PAGE, revision, ..kind.range() };
         let mut remaining_keys = None;
         loop {
@@ -139,7 +141,7 @@ async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
 
 /// At the end of the run, reads a key at the revision that was current one compaction interval earlier.
 async fn read_old_revision(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
-    sleep_until(start + run.duration - run.scaled(COMPACTION_INTERVAL_SECONDS)).await;
+    sleep_until(start + run.duration - run.scaled_interval(COMPACTION_INTERVAL_SECONDS)).await;
     let revision = run.stats().checker.revision();
     sleep_until(start + run.duration).await;
     read_heartbeat(&run, 0, revision).await?;

@@ -1,6 +1,6 @@
 //! The measurements of a run, and the table of the results.
 
-use super::checker::{API_SERVERS, Checker, Faults};
+use super::checker::{API_SERVERS, Checker, DeliveryErrors};
 use crate::{load::latency_histogram, report::format_rounded};
 use hdrhistogram::Histogram;
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
@@ -40,7 +40,7 @@ fn quantile_ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
 
 /// Which expensive calls are in progress. There are two kinds: listing all objects, and compacting the history.
 #[derive(Clone, Copy, Default)]
-pub struct InProgress {
+pub struct ExpensiveCalls {
     pub list: bool,
     pub compaction: bool,
 }
@@ -57,7 +57,7 @@ pub struct Stats {
     pub writes: Latencies,
     pub watch_lag: Latencies,
     pub resumed_watches: u64,
-    pub in_progress: InProgress,
+    pub in_progress: ExpensiveCalls,
     gets: Latencies,
     gets_during_list: Latencies,
     gets_during_compaction: Latencies,
@@ -82,7 +82,7 @@ impl Stats {
         self.writes = Latencies::default();
     }
 
-    pub fn fail(&mut self, check: &'static str, cause: impl Display) {
+    pub fn record_failure(&mut self, check: &'static str, cause: impl Display) {
         let first = || {
             eprintln!("{check}: {cause}");
             (0, cause.to_string())
@@ -97,7 +97,7 @@ impl Stats {
     }
 
     /// Records a get. `before` names the expensive calls that were in progress when the get was sent.
-    pub fn record_get(&mut self, before: InProgress, latency: Duration) {
+    pub fn record_get(&mut self, before: ExpensiveCalls, latency: Duration) {
         self.gets.record(latency);
         if before.list || self.in_progress.list {
             self.gets_during_list.record(latency);
@@ -117,14 +117,14 @@ impl Stats {
         if self.term.replace(term).is_some() {
             self.elections += 1;
             if !std::mem::take(&mut self.is_election_expected) {
-                self.fail("elections without a kill", format!("member {member} leads in term {term}"));
+                self.record_failure("elections without a kill", format!("member {member} leads in term {term}"));
             }
         }
     }
 }
 
 /// The totals of a phase: the preload, or the load.
-pub struct Cost {
+pub struct PhaseCost {
     pub seconds: f64,
     pub writes: f64,
     pub put_bytes: f64,
@@ -139,8 +139,8 @@ pub struct Cost {
 
 /// The write amplification during these phases: the bytes that one member wrote, divided by the bytes that clients put.
 /// Returns two values: the first from the per-process counters, the second from the block device's counter.
-fn write_amplification(phases: &[&Cost]) -> Vec<f64> {
-    let sum = |bytes: fn(&Cost) -> f64| phases.iter().copied().map(bytes).sum::<f64>();
+fn write_amplification(phases: &[&PhaseCost]) -> Vec<f64> {
+    let sum = |bytes: fn(&PhaseCost) -> f64| phases.iter().copied().map(bytes).sum::<f64>();
     [sum(|cost| cost.written_bytes), sum(|cost| cost.disk_bytes)]
         .map(|bytes| bytes / 3.0 / sum(|cost| cost.put_bytes))
         .into()
@@ -157,29 +157,29 @@ pub struct Sample {
 }
 
 /// The results of one system.
-pub struct Outcome {
+pub struct SystemResults {
     pub title: String,
-    pub preload: Cost,
-    pub load: Cost,
+    pub preload: PhaseCost,
+    pub load: PhaseCost,
     pub samples: Vec<Sample>,
     pub stats: Stats,
     /// For each API server, the counts of its watch events that were lost, duplicated, reordered or wrong.
-    pub events: [Faults; API_SERVERS],
+    pub events: [DeliveryErrors; API_SERVERS],
     pub retries: usize,
     pub object_bytes: u64,
 }
 
-impl Outcome {
+impl SystemResults {
     /// A line for each check that has failed.
     pub fn failures(&self) -> impl Iterator<Item = String> {
         let calls =
             self.stats.failures.iter().map(|(check, (count, cause))| format!("{check}: {count}; first: {cause}"));
-        let events = self.events.iter().enumerate().filter(|(_, faults)| **faults != Faults::default());
+        let events = self.events.iter().enumerate().filter(|(_, faults)| **faults != DeliveryErrors::default());
         calls.chain(events.map(|(api_server, faults)| format!("events of API server {api_server}: {faults:?}")))
     }
 
     /// For each member, the highest value in these samples, in MiB.
-    fn highest(samples: &[Sample], bytes: fn(&Sample, usize) -> Option<u64>) -> Vec<f64> {
+    fn peak_mib(samples: &[Sample], bytes: fn(&Sample, usize) -> Option<u64>) -> Vec<f64> {
         (0..3).map(|member| mib(samples.iter().filter_map(|sample| bytes(sample, member)).max())).collect()
     }
 
@@ -201,7 +201,7 @@ fn percentiles(latencies: &Latencies) -> Vec<f64> {
 }
 
 /// A row: its heading, and its values for a system. NaN stands for a missing value.
-type Row = (&'static str, fn(&Outcome) -> Vec<f64>);
+type Row = (&'static str, fn(&SystemResults) -> Vec<f64>);
 
 const COUNTS: [Row; 9] = [
     (FAILED_WRITES, |outcome| vec![outcome.stats.failures.get(FAILED_WRITES).map_or(0, |failure| failure.0) as f64]),
@@ -232,12 +232,16 @@ const MEASUREMENTS: [Row; 20] = [
         outcome.stats.peak_memory.map(|peak| mib(Some(peak))).into()
     }),
     ("highest sampled RSS under load, MiB", |outcome| {
-        Outcome::highest(&outcome.samples, |sample, member| Some(sample.memory[member]))
+        SystemResults::peak_mib(&outcome.samples, |sample, member| Some(sample.memory[member]))
     }),
-    ("final RSS, MiB", |outcome| Outcome::highest(outcome.last_sample(), |sample, member| Some(sample.memory[member]))),
-    ("peak history, MiB", |outcome| Outcome::highest(&outcome.samples, |sample, member| sample.history_bytes[member])),
+    ("final RSS, MiB", |outcome| {
+        SystemResults::peak_mib(outcome.last_sample(), |sample, member| Some(sample.memory[member]))
+    }),
+    ("peak history, MiB", |outcome| {
+        SystemResults::peak_mib(&outcome.samples, |sample, member| sample.history_bytes[member])
+    }),
     ("final history, MiB", |outcome| {
-        Outcome::highest(outcome.last_sample(), |sample, member| sample.history_bytes[member])
+        SystemResults::peak_mib(outcome.last_sample(), |sample, member| sample.history_bytes[member])
     }),
     ("bytes written for a byte put, preload: by process, by disk", |outcome| write_amplification(&[&outcome.preload])),
     ("the same under load", |outcome| write_amplification(&[&outcome.load])),
@@ -245,7 +249,7 @@ const MEASUREMENTS: [Row; 20] = [
 ];
 
 /// A Markdown table with a column for each system. With two systems, an extra column has the ratios of their values.
-pub fn table(outcomes: &[Outcome]) -> String {
+pub fn table(outcomes: &[SystemResults]) -> String {
     let cell = |values: Vec<f64>, digits| {
         let format = |value: &f64| if value.is_finite() { format_rounded(*value, digits) } else { "-".to_owned() };
         values.iter().map(format).collect::<Vec<_>>().join("; ")

@@ -2,8 +2,8 @@
 
 use super::{
     Run,
-    checker::{API_SERVERS, Faults},
-    objects::{Kind, sent_at},
+    checker::{API_SERVERS, DeliveryErrors},
+    objects::{ObjectKind, sent_at},
     reads,
 };
 use crate::{
@@ -24,7 +24,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Watches all changes to objects of one kind after `revision`, and never returns. If the stream closes, the watch
 /// resumes at the next member.
-pub async fn watch(run: Arc<Run>, api_server: usize, kind: Kind, mut revision: i64) {
+pub async fn watch(run: Arc<Run>, api_server: usize, kind: ObjectKind, mut revision: i64) {
     for member in run.members.into_iter().cycle().skip(api_server + kind as usize) {
         // Ignore the error: the checker detects any lost or duplicated events.
         let _ = watch_at_member(&run, member, api_server, kind, &mut revision).await;
@@ -38,7 +38,7 @@ async fn watch_at_member(
     run: &Run,
     member: SocketAddr,
     api_server: usize,
-    kind: Kind,
+    kind: ObjectKind,
     revision: &mut i64,
 ) -> Result<(), BoxError> {
     let RangeRequest { key, range_end, .. } = kind.range();
@@ -72,12 +72,12 @@ async fn watch_at_member(
 }
 
 /// Waits for the last events, and returns how many events were lost or wrongly delivered for each API server.
-pub async fn drain(run: &Run) -> Result<[Faults; API_SERVERS], BoxError> {
+pub async fn drain(run: &Run) -> Result<[DeliveryErrors; API_SERVERS], BoxError> {
     let revision = reads::current_revision(run).await?;
     let mut fewest_lost = u64::MAX;
     let mut progress_at = Instant::now();
     loop {
-        let faults = run.stats().checker.faults(revision);
+        let faults = run.stats().checker.delivery_errors(revision);
         let lost = faults.iter().map(|faults| faults.lost).sum();
         if lost < fewest_lost {
             fewest_lost = lost;

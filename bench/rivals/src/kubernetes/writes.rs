@@ -2,7 +2,7 @@
 
 use super::{
     Rate, Run,
-    objects::{Kind, Object},
+    objects::{Object, ObjectKind},
     reads,
     report::FAILED_WRITES,
 };
@@ -15,7 +15,7 @@ use tokio::{
 };
 
 /// The number of objects in one transaction of the preload. etcd allows 128 operations and 1.5 MiB.
-const BATCH: usize = 100;
+const PRELOAD_BATCH_OBJECTS: usize = 100;
 const CONCURRENT_BATCHES: usize = 8;
 const CLOSED_LOOP_CLIENTS: u32 = 256;
 /// Bounds the memory of the open loop. If a write has to wait because of this limit, the wait counts as latency.
@@ -24,39 +24,39 @@ const MAX_IN_FLIGHT: u32 = 4096;
 const ACTIVE_PODS: usize = 500;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Step {
+enum PodStep {
     Put,
     Event,
     Delete,
 }
 
 /// The lifecycle of a pod. The last step creates its successor, so the number of pods stays the same.
-const POD_LIFE: [Step; 11] = {
-    use Step::*;
+const POD_LIFE: [PodStep; 11] = {
+    use PodStep::*;
     [Put, Event, Put, Event, Put, Event, Put, Event, Put, Delete, Put]
 };
 
 pub async fn preload(run: &Arc<Run>) -> Result<(), BoxError> {
     let mut tasks = JoinSet::new();
-    for kind in Kind::ALL {
-        let count = run.objects.of(kind).len();
-        for first in (0..count).step_by(BATCH) {
+    for kind in ObjectKind::ALL {
+        let count = run.objects.of_kind(kind).len();
+        for first in (0..count).step_by(PRELOAD_BATCH_OBJECTS) {
             if tasks.len() == CONCURRENT_BATCHES {
                 tasks.join_next().await.expect("there are tasks")??;
             }
-            tasks.spawn(create_batch(run.clone(), kind, first..count.min(first + BATCH)));
+            tasks.spawn(create_batch(run.clone(), kind, first..count.min(first + PRELOAD_BATCH_OBJECTS)));
         }
     }
     tasks.join_all().await.into_iter().collect()
 }
 
-async fn create_batch(run: Arc<Run>, kind: Kind, ids: Range<usize>) -> Result<(), BoxError> {
+async fn create_batch(run: Arc<Run>, kind: ObjectKind, ids: Range<usize>) -> Result<(), BoxError> {
     let started_at = Instant::now();
     let puts = ids.clone().map(|id| put(kind.key(id as u64), kind.value(id as u64, 0, Duration::ZERO), 0));
     // The compare fails if an earlier, unacknowledged attempt already created the batch.
     let (Ok(revision) | Err(KeyValue { mod_revision: revision, .. })) =
         compare_and_swap(&run, &guarded_txn(kind.key(ids.start as u64), 0, puts.collect())).await?;
-    for object in &run.objects.of(kind)[ids.clone()] {
+    for object in &run.objects.of_kind(kind)[ids.clone()] {
         object.lock().await.revision = revision;
     }
     run.stats().record_writes(ids.len() as u64, ids.len() as u64 * kind.bytes(), started_at.elapsed());
@@ -72,7 +72,7 @@ pub async fn grant_lease(run: &Run) -> Result<i64, BoxError> {
 }
 
 /// Sends writes and gets for the duration of the run, and waits for their responses.
-pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), BoxError> {
+pub async fn generate_load(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), BoxError> {
     let heartbeat_share = f64::from(run.options.heartbeats) / 100.0;
     // A node sends a heartbeat every 10 seconds. Its Node object is updated once per 30 heartbeats.
     let node_share = if run.options.no_node_objects { 0.0 } else { heartbeat_share / 30.0 };
@@ -100,9 +100,9 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
         // Do not count the timer's own delay, about a millisecond, as server latency.
         let due_at = due_at.max(woke_at);
         let kind = match rng.f64() {
-            share if share < heartbeat_share => Kind::Heartbeat,
-            share if share < heartbeat_share + node_share => Kind::Node,
-            _ => Kind::Pod,
+            share if share < heartbeat_share => ObjectKind::Heartbeat,
+            share if share < heartbeat_share + node_share => ObjectKind::Node,
+            _ => ObjectKind::Pod,
         };
         let write = Write { kind, sequence_number: write_counts[kind as usize], is_stale: rng.u8(..100) == 0, lease };
         write_counts[kind as usize] += 1;
@@ -113,7 +113,7 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
         tasks.spawn(async move {
             match write.perform(&run).await {
                 Ok(bytes) => run.stats().record_writes(1, bytes, due_at.elapsed()),
-                Err(error) => run.stats().fail(FAILED_WRITES, error),
+                Err(error) => run.stats().record_failure(FAILED_WRITES, error),
             }
             drop(permit);
         });
@@ -124,7 +124,7 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
 }
 
 struct Write {
-    kind: Kind,
+    kind: ObjectKind,
     /// The number of earlier writes of this kind. This number selects the object to write.
     sequence_number: usize,
     /// Whether the first compare uses a wrong revision on purpose, as if an API server's cache were out of date.
@@ -135,10 +135,10 @@ struct Write {
 impl Write {
     /// Returns the number of bytes put.
     async fn perform(&self, run: &Run) -> Result<u64, BoxError> {
-        let objects = run.objects.of(self.kind);
-        if self.kind != Kind::Pod {
+        let objects = run.objects.of_kind(self.kind);
+        if self.kind != ObjectKind::Pod {
             return self
-                .send(run, self.kind, &mut *objects[self.sequence_number % objects.len()].lock().await, Step::Put)
+                .send(run, self.kind, &mut *objects[self.sequence_number % objects.len()].lock().await, PodStep::Put)
                 .await;
         }
         let index = (self.sequence_number / (ACTIVE_PODS * POD_LIFE.len()) * ACTIVE_PODS
@@ -147,26 +147,26 @@ impl Write {
         let mut pod = objects[index].lock().await;
         // Stagger the pods' steps for a steady mix. No pod starts at the last step (create), because all are preloaded.
         let step = POD_LIFE[(pod.version as usize + index % (POD_LIFE.len() - 1)) % POD_LIFE.len()];
-        if step == Step::Event {
+        if step == PodStep::Event {
             pod.version += 1;
             let mut event = Object { id: self.sequence_number as u64, ..Default::default() };
-            return self.send(run, Kind::Event, &mut event, step).await;
+            return self.send(run, ObjectKind::Event, &mut event, step).await;
         }
-        let bytes = self.send(run, Kind::Pod, &mut pod, step).await?;
-        if step == Step::Delete {
+        let bytes = self.send(run, ObjectKind::Pod, &mut pod, step).await?;
+        if step == PodStep::Delete {
             pod.id += objects.len() as u64;
         }
         Ok(bytes)
     }
 
-    async fn send(&self, run: &Run, kind: Kind, object: &mut Object, step: Step) -> Result<u64, BoxError> {
+    async fn send(&self, run: &Run, kind: ObjectKind, object: &mut Object, step: PodStep) -> Result<u64, BoxError> {
         object.version += 1;
         let key = kind.key(object.id);
-        let operation = if step == Step::Delete {
+        let operation = if step == PodStep::Delete {
             RequestOp { delete: Some(DeleteRangeRequest { key: key.clone() }), ..Default::default() }
         } else {
             let value = kind.value(object.id, object.version, run.created_at.elapsed());
-            put(key.clone(), value, if step == Step::Event { self.lease } else { 0 })
+            put(key.clone(), value, if step == PodStep::Event { self.lease } else { 0 })
         };
         let mut request = guarded_txn(key.clone(), (object.revision - i64::from(self.is_stale)).abs(), vec![operation]);
         let revision = loop {
@@ -180,17 +180,17 @@ impl Write {
             }
             if current.mod_revision != object.revision {
                 let detail = format!("revision {} instead of {}", current.mod_revision, object.revision);
-                run.stats().fail("objects that differ from their last acknowledged write", detail);
+                run.stats().record_failure("objects that differ from their last acknowledged write", detail);
             }
             if request.compare[0].mod_revision.replace(current.mod_revision) == Some(current.mod_revision) {
                 return Err("a compare failed although the revision matched".into());
             }
         };
-        object.revision = if step == Step::Delete { 0 } else { revision };
+        object.revision = if step == PodStep::Delete { 0 } else { revision };
         let mut stats = run.stats();
         stats.checker.record_write(revision, &key);
-        stats.leased_events += u64::from(step == Step::Event);
-        Ok(if step == Step::Delete { 0 } else { kind.bytes() })
+        stats.leased_events += u64::from(step == PodStep::Event);
+        Ok(if step == PodStep::Delete { 0 } else { kind.bytes() })
     }
 }
 

@@ -80,12 +80,12 @@ impl<'a> Reader<'a> {
     /// The next form; `None` at the end of the text.
     pub fn read(&mut self) -> Result<Option<Edn>, HistoryError> {
         self.skip(0)?;
-        if self.rest.is_empty() { Ok(None) } else { self.form(0).map(Some) }
+        if self.rest.is_empty() { Ok(None) } else { self.read_form(0).map(Some) }
     }
 
     /// Enters a vector or list if one begins here, so that its forms can be read one by one. Returns the bracket
     /// that will close it.
-    pub fn enter(&mut self) -> Result<Option<char>, HistoryError> {
+    pub fn enter_sequence(&mut self) -> Result<Option<char>, HistoryError> {
         self.skip(0)?;
         Ok(match self.rest.as_bytes().first() {
             Some(b'[') => {
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Leaves the entered vector or list if its closing bracket `close` comes next. Returns whether it did.
-    pub fn leave(&mut self, close: char) -> Result<bool, HistoryError> {
+    pub fn leave_sequence(&mut self, close: char) -> Result<bool, HistoryError> {
         self.skip(0)?;
         let is_at_close = self.rest.starts_with(close);
         if is_at_close {
@@ -139,14 +139,14 @@ impl<'a> Reader<'a> {
                 }
                 self.advance(2);
                 self.skip(depth + 1)?;
-                self.form(depth + 1)?;
+                self.read_form(depth + 1)?;
             } else {
                 return Ok(());
             }
         }
     }
 
-    fn form(&mut self, depth: usize) -> Result<Edn, HistoryError> {
+    fn read_form(&mut self, depth: usize) -> Result<Edn, HistoryError> {
         if depth > DEPTH_MAX {
             return Err(self.invalid(format!("forms are nested deeper than {DEPTH_MAX}")));
         }
@@ -157,7 +157,7 @@ impl<'a> Reader<'a> {
             '[' => self.items(']', depth).map(Edn::Items),
             '(' => self.items(')', depth).map(Edn::Items),
             '{' => self.map(depth),
-            '"' => self.string(),
+            '"' => self.read_string(),
             '#' if self.rest.starts_with("#{") => {
                 self.advance(1);
                 self.items('}', depth).map(Edn::Items)
@@ -165,19 +165,19 @@ impl<'a> Reader<'a> {
             // A tag, which is ignored.
             '#' => {
                 self.advance(1);
-                self.token();
+                self.read_token();
                 self.skip(depth + 1)?;
-                self.form(depth + 1)
+                self.read_form(depth + 1)
             }
             '\\' => {
                 self.advance(1);
                 let length = self.rest.chars().next().map_or(0, char::len_utf8);
                 let mut text = self.advance(length).to_string();
-                text.push_str(self.token());
+                text.push_str(self.read_token());
                 Ok(Edn::Text(text))
             }
             ']' | ')' | '}' => Err(self.invalid(format!("expected a value, found `{first}`"))),
-            _ => Ok(self.atom()),
+            _ => Ok(self.read_atom()),
         }
     }
 
@@ -185,14 +185,14 @@ impl<'a> Reader<'a> {
         self.advance(1);
         let mut items = Vec::new();
         while !self.leave_at_depth(close, depth)? {
-            items.push(self.form(depth + 1)?);
+            items.push(self.read_form(depth + 1)?);
         }
         Ok(items)
     }
 
     fn leave_at_depth(&mut self, close: char, depth: usize) -> Result<bool, HistoryError> {
         self.skip(depth)?;
-        self.leave(close)
+        self.leave_sequence(close)
     }
 
     fn map(&mut self, depth: usize) -> Result<Edn, HistoryError> {
@@ -209,7 +209,7 @@ impl<'a> Reader<'a> {
         Ok(Edn::Map(pairs))
     }
 
-    fn string(&mut self) -> Result<Edn, HistoryError> {
+    fn read_string(&mut self) -> Result<Edn, HistoryError> {
         let start_line = self.line;
         let mut text = String::new();
         let mut chars = self.rest.char_indices().skip(1);
@@ -233,14 +233,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes the text up to the next delimiter, and returns that text.
-    fn token(&mut self) -> &'a str {
+    fn read_token(&mut self) -> &'a str {
         let is_delimiter = |c: char| c.is_whitespace() || ",;\"[](){}".contains(c);
         let end = self.rest.find(is_delimiter).unwrap_or(self.rest.len());
         self.advance(end)
     }
 
-    fn atom(&mut self) -> Edn {
-        let token = self.token();
+    fn read_atom(&mut self) -> Edn {
+        let token = self.read_token();
         match token {
             "nil" => Edn::Nil,
             "true" => Edn::Bool(true),

@@ -133,7 +133,7 @@ fn parse_jepsen(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
             value: &field("a value")?,
             line: number,
         };
-        builder.event(&event)?;
+        builder.add_event(&event)?;
     }
     Ok(())
 }
@@ -143,12 +143,12 @@ fn parse_edn(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     let mut closing_bracket = None;
     loop {
         match closing_bracket {
-            Some(close) if reader.leave(close)? => {
+            Some(close) if reader.leave_sequence(close)? => {
                 closing_bracket = None;
                 continue;
             }
             None => {
-                closing_bracket = reader.enter()?;
+                closing_bracket = reader.enter_sequence()?;
                 if closing_bracket.is_some() {
                     continue;
                 }
@@ -166,7 +166,7 @@ fn parse_edn(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
         let function = field("f")?;
         let value = form.get("value").unwrap_or(&Edn::Nil);
         if matches!(process, Edn::Number(_)) {
-            builder.event(&Event { process, kind, function, key: form.get("key"), value, line })?;
+            builder.add_event(&Event { process, kind, function, key: form.get("key"), value, line })?;
         }
     }
 }
@@ -303,7 +303,7 @@ struct Builder {
 }
 
 impl Builder {
-    fn event(&mut self, event: &Event<'_>) -> Result<(), HistoryError> {
+    fn add_event(&mut self, event: &Event<'_>) -> Result<(), HistoryError> {
         let Edn::Keyword(function) = event.function else {
             return Err(
                 event.invalid(format!("expected a keyword such as :read, found {:.60}", event.function.content()))

@@ -6,7 +6,7 @@ use super::{CommandReply, Metadata, Outcome};
 /// The changes that a history leaves out. They still affect the revisions and key counts in recorded outcomes, so those
 /// numbers must be corrected.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct LeftOut {
+pub struct LeftOutChanges {
     /// The number of changes before the history began.
     earlier: u64,
     /// The revisions of the left-out changes, in ascending order.
@@ -15,7 +15,7 @@ pub struct LeftOut {
     key_counts: Vec<(u64, u64)>,
 }
 
-impl LeftOut {
+impl LeftOutChanges {
     /// Leaves out the first `earlier` changes, after which the store must be empty.
     pub fn first(earlier: u64) -> Self {
         Self { earlier, ..Self::default() }
@@ -29,7 +29,8 @@ impl LeftOut {
         self.add_key(revision, existed, exists);
     }
 
-    /// Like [`LeftOut::add`], but for a revision that stays in the history because it also changes recorded keys.
+    /// Like [`LeftOutChanges::add`], but for a revision that stays in the history because it also changes recorded
+    /// keys.
     pub fn add_key(&mut self, revision: u64, existed: bool, exists: bool) {
         self.key_counts.push((revision, self.keys_at(revision) + u64::from(exists) - u64::from(existed)));
     }
@@ -80,7 +81,7 @@ mod tests {
 
     #[test]
     fn left_out_changes_are_removed_from_revisions_and_counts() {
-        let mut left_out = LeftOut::default();
+        let mut left_out = LeftOutChanges::default();
         // Two keys are created at revision 2, and one is deleted at 4.
         left_out.add(2, false, true);
         left_out.add(2, false, true);

@@ -17,7 +17,7 @@ mod left_out;
 pub mod store;
 mod text;
 
-pub use left_out::LeftOut;
+pub use left_out::LeftOutChanges;
 pub use text::HistoryError;
 
 use bytes::Bytes;
@@ -295,7 +295,7 @@ impl History {
     }
 
     /// Records that the store has limited each `List` of operation `id` to at most `keys_max` keys.
-    pub fn limit_pages(&mut self, id: usize, keys_max: u32) {
+    pub fn limit_list_replies(&mut self, id: usize, keys_max: u32) {
         for command in &mut self.operations[id].request {
             if let StoreCommand::List { limit, .. } = command {
                 *limit = keys_max.min(*limit);
@@ -315,7 +315,7 @@ impl History {
     /// Merges histories recorded separately, using timestamps of a common clock. Events with the same timestamp count
     /// as concurrent: beginnings are placed before ends. `left_out` lists changes that no history has recorded. Their
     /// effects on revisions and key counts are removed from the outcomes.
-    pub fn merge(parts: Vec<History>, left_out: &LeftOut) -> History {
+    pub fn merge(parts: Vec<History>, left_out: &LeftOutChanges) -> History {
         // Each event is a tuple (time, kind, position, operation). The kind is 0 for a beginning and 1 for an end. The
         // position is that of the operation's beginning in `events`. Only a beginning holds the operation.
         let mut events = Vec::new();
@@ -401,7 +401,7 @@ mod tests {
         let mut second_part = History::new();
         let id = second_part.invoke(7, 2, vec![StoreCommand::Count]);
         second_part.end(9, id, Outcome::Unknown);
-        let merged = History::merge(vec![second_part, first_part], &LeftOut::default());
+        let merged = History::merge(vec![second_part, first_part], &LeftOutChanges::default());
         let [first, second] = merged.operations() else { panic!("the merged history must have two operations") };
         assert_eq!((first.process, second.process), (1, 2));
         assert!(second.began < first.ended.unwrap(), "operations with equal timestamps are concurrent");

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use iosdb_core::{Revision, backup::RESTORE_GAP};
 use iosdb_store as store;
 use iosdb_store::{
-    BadRequest, Codec, DecodeReplyError, Found, Keys, Operation, Part, Range, Reply, Transaction, check,
+    BadRequest, Codec, DecodeReplyError, Keys, Operation, Part, Range, RangeResult, Reply, Transaction, check,
 };
 
 /// Encodes a request. Fails for a request that the store would reject as malformed, such as one that writes a key
@@ -114,7 +114,7 @@ fn convert_response(
     })
 }
 
-fn modified(found: &Found<'_>) -> Option<u64> {
+fn modified(found: &RangeResult<'_>) -> Option<u64> {
     found.first().map(|pair| convert_metadata(&pair.metadata).modified)
 }
 

@@ -32,7 +32,7 @@ pub enum OrderError {
 /// Finds an order of operations that explains the observations. Also returns whether a search was needed.
 /// `budget` limits the steps of the search in each component.
 pub fn order(history: &History, method: Method, budget: u64) -> Result<(Vec<usize>, bool), OrderError> {
-    let mut components = component::divide(history).map_err(OrderError::Undecided)?;
+    let mut components = component::split_into_components(history).map_err(OrderError::Undecided)?;
     let mut used_search = false;
     let mut undecided = None;
     let mut orders = Vec::with_capacity(components.len());

@@ -96,7 +96,7 @@ pub struct Component<'h> {
 }
 
 /// Divides a history into components. An error explains why the search cannot decide the history.
-pub fn divide(history: &History) -> Result<Vec<Component<'_>>, String> {
+pub fn split_into_components(history: &History) -> Result<Vec<Component<'_>>, String> {
     let operations = history.operations();
     let is_relevant = |operation: &Operation| match &operation.outcome {
         Outcome::Done { .. } => true,
@@ -305,7 +305,7 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
     let mut ops = Vec::with_capacity(ids.len());
     let mut is_register = group.len() == 1;
     for &id in ids {
-        let op = compiler.op(id as usize, &operations[id as usize]);
+        let op = compiler.compile_operation(id as usize, &operations[id as usize]);
         let commands = &compiler.commands[op.commands.0 as usize..op.commands.1 as usize];
         is_register &= matches!(commands, [CompiledCommand::Key(..)]);
         ops.push(op);
@@ -357,7 +357,7 @@ struct Compiler<'k, 'h> {
 }
 
 impl<'h> Compiler<'_, 'h> {
-    fn op(&mut self, id: usize, operation: &'h Operation) -> Op {
+    fn compile_operation(&mut self, id: usize, operation: &'h Operation) -> Op {
         let from = self.commands.len();
         let observed = match &operation.outcome {
             Outcome::Done { answers: replies, .. } => Some(&replies[..]),
@@ -370,7 +370,7 @@ impl<'h> Compiler<'_, 'h> {
             // then leave out the command by leaving out the whole operation.
             let is_optional = observed.is_none() && operation.request.len() == 1;
             for (at, command) in operation.request.iter().enumerate() {
-                let compiled_command = self.compiled_command(
+                let compiled_command = self.compile_command(
                     command,
                     observed.map_or(&CommandReply::Unrecorded, |observed| &observed[at]),
                     is_optional,
@@ -391,20 +391,20 @@ impl<'h> Compiler<'_, 'h> {
             deadline: operation.deadline(),
             commands: (from as u32, self.commands.len() as u32),
             writes,
-            class: if writes { self.classes.of(commands) } else { NONE },
+            class: if writes { self.classes.class_of(commands) } else { NONE },
             blind_write_key,
             overwritten_key,
         }
     }
 
-    fn compiled_command(
+    fn compile_command(
         &mut self,
         command: &'h StoreCommand,
         reply: &'h CommandReply,
         is_optional: bool,
     ) -> CompiledCommand<'h> {
         if let StoreCommand::List { prefix, limit, from, keys_only } = command {
-            return self.list(prefix, *limit, from, *keys_only, reply);
+            return self.compile_list(prefix, *limit, from, *keys_only, reply);
         }
         let Some(key) = command.key().map(|key| self.keys.position_of(key).expect("every key of a history is known"))
         else {
@@ -451,7 +451,7 @@ impl<'h> Compiler<'_, 'h> {
         CompiledCommand::Key(key, action)
     }
 
-    fn list(
+    fn compile_list(
         &mut self,
         prefix: &Data,
         limit: u32,
@@ -506,7 +506,7 @@ struct Classes<'h> {
 }
 
 impl<'h> Classes<'h> {
-    fn of(&mut self, commands: &[CompiledCommand<'h>]) -> u32 {
+    fn class_of(&mut self, commands: &[CompiledCommand<'h>]) -> u32 {
         let (expected_value, written) = match commands {
             [CompiledCommand::Key(_, Action::Put(value))] => (NONE, *value),
             [CompiledCommand::Key(_, Action::Swap(expected_value, value))] => (*expected_value, *value),

@@ -32,12 +32,12 @@ const STATES_MAX: usize = 20_000;
 pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     let deadline = blamed.iter().map(|id| history.operations()[*id].deadline()).max().unwrap_or(u64::MAX);
     let mut base = Reduction::new(history);
-    base.attempt(|inclusions| {
+    base.try_change(|inclusions| {
         let begins_later = |id: &usize| history.operations()[*id].earliest() > deadline;
-        (0..inclusions.len()).filter(begins_later).for_each(|id| inclusions[id] = Inclusion::Out)
+        (0..inclusions.len()).filter(begins_later).for_each(|id| inclusions[id] = Inclusion::LeftOut)
     });
     // Try to weaken all operations that end after the point of failure: the contradiction rarely needs them.
-    base.attempt(|inclusions| weaken(history, inclusions, |operation| operation.deadline() > deadline));
+    base.try_change(|inclusions| weaken(history, inclusions, |operation| operation.deadline() > deadline));
     let mut smallest: Option<Reduction<'_>> = None;
     for order in [WeakenFirst::Earliest, WeakenFirst::Latest, WeakenFirst::Reads, WeakenFirst::Writes] {
         let mut reduction = Reduction { history, inclusions: base.inclusions.clone(), work: base.work };
@@ -63,11 +63,11 @@ enum WeakenFirst {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Inclusion {
     /// The complete operation.
-    Whole,
+    Complete,
     /// The operation is kept, but with an unknown outcome.
     Unknown,
     /// The operation is left out.
-    Out,
+    LeftOut,
 }
 
 /// The inclusion of a weakened operation: `Unknown` if it may have changed the store, otherwise `Out`.
@@ -78,13 +78,13 @@ fn weakened_inclusion(operation: &Operation) -> Inclusion {
         {
             Inclusion::Unknown
         }
-        _ => Inclusion::Out,
+        _ => Inclusion::LeftOut,
     }
 }
 
 fn weaken(history: &History, inclusions: &mut [Inclusion], is_selected: impl Fn(&Operation) -> bool) {
     for (inclusion, operation) in inclusions.iter_mut().zip(history.operations()) {
-        if *inclusion == Inclusion::Whole && is_selected(operation) {
+        if *inclusion == Inclusion::Complete && is_selected(operation) {
             *inclusion = weakened_inclusion(operation);
         }
     }
@@ -101,9 +101,9 @@ struct Reduction<'h> {
 impl<'h> Reduction<'h> {
     fn new(history: &'h History) -> Self {
         let inclusion = |operation: &Operation| match operation.outcome {
-            Outcome::Done { .. } => Inclusion::Whole,
+            Outcome::Done { .. } => Inclusion::Complete,
             Outcome::Unknown if !operation.is_read() => Inclusion::Unknown,
-            Outcome::Unknown | Outcome::NotDone => Inclusion::Out,
+            Outcome::Unknown | Outcome::NotDone => Inclusion::LeftOut,
         };
         Self { history, inclusions: history.operations().iter().map(inclusion).collect(), work: 0 }
     }
@@ -114,7 +114,7 @@ impl<'h> Reduction<'h> {
         let mut chunk_size = self.inclusions.len().next_power_of_two();
         while chunk_size > 0 && self.work < WORK_MAX {
             let mut whole: Vec<usize> =
-                (0..self.inclusions.len()).filter(|id| self.inclusions[*id] == Inclusion::Whole).collect();
+                (0..self.inclusions.len()).filter(|id| self.inclusions[*id] == Inclusion::Complete).collect();
             let is_write = |id: &usize| weakened_inclusion(&history.operations()[*id]) == Inclusion::Unknown;
             match order {
                 WeakenFirst::Earliest => {}
@@ -124,7 +124,7 @@ impl<'h> Reduction<'h> {
             }
             for chunk in whole.chunks(chunk_size) {
                 if self.work < WORK_MAX {
-                    self.attempt(|inclusions| {
+                    self.try_change(|inclusions| {
                         chunk.iter().for_each(|id| inclusions[*id] = weakened_inclusion(&history.operations()[*id]))
                     });
                 }
@@ -136,15 +136,16 @@ impl<'h> Reduction<'h> {
     /// The size of the contradiction: the number of operations and, to break ties, how many have a known outcome.
     fn size(&self) -> (usize, usize) {
         let count = |inclusion: Inclusion| self.inclusions.iter().filter(|other| **other == inclusion).count();
-        (count(Inclusion::Whole) + count(Inclusion::Unknown), count(Inclusion::Whole))
+        (count(Inclusion::Complete) + count(Inclusion::Unknown), count(Inclusion::Complete))
     }
 
     /// Applies `change` to the inclusions, and keeps the result only if the operations still contradict each other.
-    fn attempt(&mut self, change: impl FnOnce(&mut [Inclusion])) {
+    fn try_change(&mut self, change: impl FnOnce(&mut [Inclusion])) {
         let mut inclusions = self.inclusions.clone();
         change(&mut inclusions);
         leave_out_unseen(self.history, &mut inclusions);
-        self.work += inclusions.iter().filter(|inclusion| **inclusion != Inclusion::Out).count() + inclusions.len() / 8;
+        self.work +=
+            inclusions.iter().filter(|inclusion| **inclusion != Inclusion::LeftOut).count() + inclusions.len() / 8;
         if inclusions != self.inclusions && is_illegal(&self.build(&inclusions).0) {
             self.inclusions = inclusions;
         }
@@ -152,7 +153,7 @@ impl<'h> Reduction<'h> {
 
     /// The reduced history, and the numbers that its operations have in the original history.
     fn build(&self, inclusions: &[Inclusion]) -> (History, Vec<usize>) {
-        let kept_ids: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::Out).collect();
+        let kept_ids: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::LeftOut).collect();
         let unknown = |id: &usize| inclusions[*id] == Inclusion::Unknown;
         (self.history.weakened(&kept_ids, &kept_ids.iter().map(unknown).collect::<Vec<_>>()), kept_ids)
     }

@@ -2,7 +2,7 @@
 
 use super::{
     component::{Action, CompiledCommand, Component, NONE},
-    values::Values,
+    values::{ReachableRange, Values},
 };
 
 /// Later appends can extend a written value. If they can reach more than this many of the values that operations
@@ -10,7 +10,7 @@ use super::{
 const REACHABLE_VALUES_MAX: u32 = 64;
 
 /// Per-value counts over all operations that have not taken effect yet, whether or not they have begun.
-pub struct Demand {
+pub struct ValueDemand {
     /// For each value: the operations with a known outcome that must observe the value.
     pub required_readers: Vec<u32>,
     /// For each value: all operations that must observe the value to have an effect, even if their outcome is unknown.
@@ -32,7 +32,7 @@ pub struct Demand {
     has_appends: bool,
 }
 
-impl Demand {
+impl ValueDemand {
     /// The counts before any operation has taken effect.
     pub fn new(component: &Component<'_>) -> Self {
         let count = component.values.count();
@@ -109,7 +109,7 @@ impl Demand {
         };
         self.lists.push(value);
         if self.has_appends && !self.is_wildcard(value, values) {
-            let (key, from, to) = values.reachable_range(value);
+            let ReachableRange { key, from, to } = values.reachable_range(value);
             let reached = &values.observed_numbers(key)[from as usize..to as usize];
             self.lists.extend(reached.iter().filter(|reached| **reached != value));
         }
@@ -118,8 +118,8 @@ impl Demand {
     /// Whether a write of this value is a wildcard in a component with appends: see [`REACHABLE_VALUES_MAX`]. In such a
     /// component, a deletion is always a wildcard.
     fn is_wildcard(&self, value: u32, values: &Values<'_>) -> bool {
-        let (_, from, to) = values.reachable_range(value);
-        to - from > REACHABLE_VALUES_MAX || value == Values::missing(values.reachable_range(value).0)
+        let ReachableRange { key, from, to } = values.reachable_range(value);
+        to - from > REACHABLE_VALUES_MAX || value == Values::missing(key)
     }
 
     fn add_wildcards(&mut self, compiled_command: &CompiledCommand<'_>, values: &Values<'_>) {
@@ -196,7 +196,7 @@ impl Demand {
     }
 
     /// Whether replacing `old` with `new` leaves some operation without the value that it must observe.
-    pub fn is_lost(&self, values: &Values<'_>, old: u32, new: u32) -> bool {
+    pub fn loses_required_value(&self, values: &Values<'_>, old: u32, new: u32) -> bool {
         let is_irreplaceable = |value: u32| {
             self.required_readers.get(value as usize).is_some_and(|required_readers| *required_readers > 0)
                 && self.producers[value as usize] == 0
@@ -204,11 +204,11 @@ impl Demand {
         if !self.has_appends {
             return is_irreplaceable(old) && self.wildcards[self.key(values, old)] == 0;
         }
-        let (key, from, to) = values.reachable_range(old);
+        let ReachableRange { key, from, to } = values.reachable_range(old);
         if self.wildcards[key as usize] > 0 {
             return false;
         }
-        let (_, kept_from, kept_to) = values.reachable_range(new);
+        let ReachableRange { from: kept_from, to: kept_to, .. } = values.reachable_range(new);
         let mut positions = (from..to).filter(|position| !(kept_from..kept_to).contains(position));
         is_irreplaceable(old) && old == Values::missing(key)
             || positions.any(|position| is_irreplaceable(values.observed_numbers(key)[position as usize]))

@@ -14,12 +14,12 @@ type RequestGenerator = fn(&mut Random, usize) -> Vec<StoreCommand>;
 
 /// The data models, each with a generator of requests.
 const MODELS: [(&str, RequestGenerator); 6] = [
-    ("register, few values", register),
-    ("register, different values", unique_writes),
-    ("kv", kv),
-    ("kv with appends", appends),
-    ("transactions", transaction),
-    ("locks", lock),
+    ("register, few values", register_request),
+    ("register, different values", unique_write_request),
+    ("kv", kv_request),
+    ("kv with appends", append_request),
+    ("transactions", transaction_request),
+    ("locks", lock_request),
 ];
 
 fn key(rng: &mut Random, keys: usize) -> Data {
@@ -30,59 +30,67 @@ fn small_value(rng: &mut Random) -> Data {
     Data::from(["0", "1", "2"][rng.below(3)])
 }
 
-fn register(rng: &mut Random, _: usize) -> Vec<StoreCommand> {
+fn register_request(rng: &mut Random, _: usize) -> Vec<StoreCommand> {
     let key = Data::from("r");
     vec![match rng.below(3) {
         0 => StoreCommand::Get { key },
         1 => StoreCommand::Put { key, value: small_value(rng) },
-        _ => StoreCommand::Cas { key, expected: (!rng.percent(25)).then(|| small_value(rng)), value: small_value(rng) },
+        _ => StoreCommand::Cas {
+            key,
+            expected: (!rng.chance_in_percent(25)).then(|| small_value(rng)),
+            value: small_value(rng),
+        },
     }]
 }
 
-fn unique_writes(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
+fn unique_write_request(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
     let key = key(rng, 2);
-    vec![match rng.percent(50) {
+    vec![match rng.chance_in_percent(50) {
         true => StoreCommand::Get { key },
         false => StoreCommand::Put { key, value: Data::from(&*format!("v{number}")) },
     }]
 }
 
-fn kv(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
+fn kv_request(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
     let key = key(rng, 3);
     vec![match rng.below(10) {
         0..3 => StoreCommand::Put {
             key,
-            value: if rng.percent(50) { small_value(rng) } else { Data::from(&*format!("{number}")) },
+            value: if rng.chance_in_percent(50) { small_value(rng) } else { Data::from(&*format!("{number}")) },
         },
         3 => StoreCommand::Delete { key },
         4 => StoreCommand::Exists { key },
-        5 if rng.percent(60) => StoreCommand::Count,
+        5 if rng.chance_in_percent(60) => StoreCommand::Count,
         5 => list(rng, key),
-        6 => StoreCommand::Cas { key, expected: (!rng.percent(40)).then(|| small_value(rng)), value: small_value(rng) },
+        6 => StoreCommand::Cas {
+            key,
+            expected: (!rng.chance_in_percent(40)).then(|| small_value(rng)),
+            value: small_value(rng),
+        },
         _ => StoreCommand::Get { key },
     }]
 }
 
-fn appends(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
+fn append_request(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
     let key = key(rng, 2);
-    let value = if rng.percent(40) { small_value(rng) } else { Data::from(&*format!("{number}.")) };
+    let value = if rng.chance_in_percent(40) { small_value(rng) } else { Data::from(&*format!("{number}.")) };
     vec![match rng.below(8) {
         0..3 => StoreCommand::Append { key, value },
         3 => StoreCommand::Put { key, value },
-        4 if rng.percent(50) => StoreCommand::Delete { key },
-        5 if rng.percent(30) => StoreCommand::Count,
+        4 if rng.chance_in_percent(50) => StoreCommand::Delete { key },
+        5 if rng.chance_in_percent(30) => StoreCommand::Count,
         _ => StoreCommand::Get { key },
     }]
 }
 
-fn transaction(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
-    let generator = if rng.percent(20) { appends } else { kv };
+fn transaction_request(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
+    let generator = if rng.chance_in_percent(20) { append_request } else { kv_request };
     (0..1 + rng.below(3)).flat_map(|position| generator(rng, number * 4 + position)).collect()
 }
 
-fn lock(rng: &mut Random, _: usize) -> Vec<StoreCommand> {
+fn lock_request(rng: &mut Random, _: usize) -> Vec<StoreCommand> {
     let key = key(rng, 2);
-    vec![match rng.percent(50) {
+    vec![match rng.chance_in_percent(50) {
         true => StoreCommand::Cas { key, expected: None, value: "held".into() },
         false => StoreCommand::Delete { key },
     }]
@@ -90,7 +98,7 @@ fn lock(rng: &mut Random, _: usize) -> Vec<StoreCommand> {
 
 /// The verdicts for the histories of one model.
 #[derive(Default)]
-struct Tally {
+struct VerdictCounts {
     legal: u32,
     illegal: u32,
     undecided: u32,
@@ -110,12 +118,12 @@ fn every_layer_agrees_with_the_naive_one_in_many_seeds() {
 }
 
 fn compare_layers(seeds: u64) {
-    let mut tallies: [Tally; 6] = Default::default();
+    let mut tallies: [VerdictCounts; 6] = Default::default();
     for seed in 0..seeds {
         let model = seed as usize % MODELS.len();
         let mut sample = Sample::of(seed, 3 + (seed / 6) as usize % 9, MODELS[model].1);
         let mut rng = Random::new(!seed);
-        let is_mutated = rng.percent(60);
+        let is_mutated = rng.chance_in_percent(60);
         if is_mutated {
             let mutation = MUTATIONS[rng.below(MUTATIONS.len())];
             let _ = mutation.apply(&mut sample, &mut rng);
@@ -123,7 +131,7 @@ fn compare_layers(seeds: u64) {
         let (history, executed) = without_revisions(&sample).history();
         compare(&history, &executed, is_mutated, &mut tallies[model]);
     }
-    for ((name, _), Tally { legal, illegal, undecided, zones }) in MODELS.iter().zip(&tallies) {
+    for ((name, _), VerdictCounts { legal, illegal, undecided, zones }) in MODELS.iter().zip(&tallies) {
         println!("{name}: {legal} legal, {illegal} illegal, {undecided} undecided, {zones} by zones");
         let all = legal + illegal;
         assert!(
@@ -134,7 +142,7 @@ fn compare_layers(seeds: u64) {
     assert!(tallies[1].zones > 0 && tallies[0].zones > 0);
 }
 
-fn compare(history: &History, executed: &[usize], is_mutated: bool, tally: &mut Tally) {
+fn compare(history: &History, executed: &[usize], is_mutated: bool, tally: &mut VerdictCounts) {
     let legal = match naive::order(history) {
         Ok(_) => true,
         Err(naive::OrderError::Illegal(_)) => false,
@@ -177,16 +185,17 @@ fn removing_unobservable_writes_keeps_the_verdict() {
         let (history, _) = without_revisions(&sample).history();
         let unknown_percent = rng.below(80);
         let inclusion = |operation: &Operation| match &operation.outcome {
-            Outcome::NotDone => Inclusion::Out,
-            Outcome::Done { .. } if !rng.percent(unknown_percent) => Inclusion::Whole,
-            _ if operation.is_read() => Inclusion::Out,
+            Outcome::NotDone => Inclusion::LeftOut,
+            Outcome::Done { .. } if !rng.chance_in_percent(unknown_percent) => Inclusion::Complete,
+            _ if operation.is_read() => Inclusion::LeftOut,
             _ => Inclusion::Unknown,
         };
         let original: Vec<Inclusion> = history.operations().iter().map(inclusion).collect();
         let mut reduced = original.clone();
         leave_out_unseen(&history, &mut reduced);
         let is_legal = |inclusions: &[Inclusion]| {
-            let kept_ids: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::Out).collect();
+            let kept_ids: Vec<usize> =
+                (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::LeftOut).collect();
             let unknown: Vec<bool> = kept_ids.iter().map(|id| inclusions[*id] == Inclusion::Unknown).collect();
             naive::order(&history.weakened(&kept_ids, &unknown)).is_ok()
         };

@@ -176,7 +176,7 @@ pub fn decide(history: &History) -> Verdict {
             }
         }
         Err(blackbox::OrderError::Illegal(operations, layer)) => {
-            Verdict::Illegal(stuck_contradiction(operations, layer))
+            Verdict::Illegal(contradiction_where_stuck(operations, layer))
         }
         Err(blackbox::OrderError::Undecided(reason)) => {
             Verdict::Unknown { reason: format!("{undecided_reason}; {reason}") }
@@ -190,13 +190,13 @@ pub fn search(history: &History, steps: u64) -> Verdict {
     match blackbox::order(history, blackbox::Method::Search, steps) {
         Ok((order, _)) => Verdict::Ok { layer: Layer::Search, order },
         Err(blackbox::OrderError::Illegal(operations, layer)) => {
-            Verdict::Illegal(shrink_contradiction(history, stuck_contradiction(operations, layer)))
+            Verdict::Illegal(shrink_contradiction(history, contradiction_where_stuck(operations, layer)))
         }
         Err(blackbox::OrderError::Undecided(reason)) => Verdict::Unknown { reason },
     }
 }
 
-fn stuck_contradiction(operations: Vec<usize>, layer: Layer) -> Illegal {
+fn contradiction_where_stuck(operations: Vec<usize>, layer: Layer) -> Illegal {
     Illegal { operations, reason: "every order gets stuck at the end of the last of these operations".into(), layer }
 }
 

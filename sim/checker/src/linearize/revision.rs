@@ -31,7 +31,7 @@ pub enum OrderError {
 
 /// Finds an order whose replay gives the recorded replies.
 pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
-    let steps = steps(history)?;
+    let steps = steps_by_revision(history)?;
     check_real_time(history, &steps).map_err(OrderError::Illegal)?;
     Search::new(history, steps).run()
 }
@@ -47,7 +47,7 @@ enum Step {
 
 /// Sorts all operations whose outcome is `Done` by revision. For each revision, the operation that created it comes
 /// first, followed by the operations that read it.
-fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
+fn steps_by_revision(history: &History) -> Result<Vec<Step>, OrderError> {
     let operations = history.operations();
     let mut writers: BTreeMap<u64, usize> = BTreeMap::new();
     let mut readers = Vec::new();
@@ -146,14 +146,14 @@ struct Choice {
 
 impl<'a> Search<'a> {
     fn new(history: &'a History, steps: Vec<Step>) -> Self {
-        let fillers = fillers(history, &steps);
+        let fillers = gap_fillers(history, &steps);
         Self {
             replay: Replay::new(history),
             order: Vec::with_capacity(steps.len()),
             is_used: vec![false; history.operations().len()],
             choices: Vec::new(),
             farthest_contradiction: None,
-            effects: if fillers.is_empty() { BTreeMap::new() } else { effects(history) },
+            effects: if fillers.is_empty() { BTreeMap::new() } else { unknown_write_effects(history) },
             fillers,
             steps,
         }
@@ -165,7 +165,7 @@ impl<'a> Search<'a> {
             let at = self.order.len();
             let advanced = match self.steps[at] {
                 Step::Known(id) => self.replay_known(at, id),
-                Step::Gap(revision) => self.fill(at, revision, 0, self.replay.savepoint()),
+                Step::Gap(revision) => self.fill_gap(at, revision, 0, self.replay.savepoint()),
             };
             if !advanced && !self.backtrack() {
                 let (_, illegal) = self.farthest_contradiction.expect("a failed search has recorded a contradiction");
@@ -193,7 +193,7 @@ impl<'a> Search<'a> {
     }
 
     /// Fills a gap with the first candidate that changes the store. The first `skipped` candidates are not tried.
-    fn fill(&mut self, at: usize, revision: u64, skipped: usize, savepoint: Savepoint) -> bool {
+    fn fill_gap(&mut self, at: usize, revision: u64, skipped: usize, savepoint: Savepoint) -> bool {
         for filler in skipped..self.fillers[&revision].len() {
             let id = self.fillers[&revision][filler];
             if self.is_used[id] || self.has_tried_same_effect(revision, filler) {
@@ -235,7 +235,7 @@ impl<'a> Search<'a> {
             self.is_used[self.fillers[&revision][filler]] = false;
             self.order.truncate(step);
             self.replay.roll_back_to(savepoint);
-            if self.fill(step, revision, filler + 1, savepoint) {
+            if self.fill_gap(step, revision, filler + 1, savepoint) {
                 return true;
             }
         }
@@ -259,7 +259,7 @@ type Effect = Vec<(StoreCommand, bool)>;
 
 /// The effect of each write with an unknown outcome. Writes with equal effects are interchangeable between two gaps:
 /// both have begun before the earlier gap, and no reply or comparison distinguishes them.
-fn effects(history: &History) -> BTreeMap<usize, Effect> {
+fn unknown_write_effects(history: &History) -> BTreeMap<usize, Effect> {
     let observed = observed_values(history);
     let effect = |command: &StoreCommand| {
         let mut command = command.clone();
@@ -302,7 +302,7 @@ fn observed_values(history: &History) -> Option<BTreeSet<&Data>> {
 }
 
 /// For each gap: writes with unknown outcomes that began early enough and match the evidence.
-fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
+fn gap_fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
     let operations = history.operations();
     let mut gaps: BTreeMap<u64, (u64, Evidence<'_>)> = BTreeMap::new();
     let mut deadline = u64::MAX;

@@ -22,9 +22,9 @@
 
 use super::{
     component::{Action, CompiledCommand, Component, NONE, Op},
-    demand::Demand,
-    space::{Space, mix},
-    visited::Visited,
+    demand::ValueDemand,
+    space::{StateSpace, mix},
+    visited::VisitedStates,
 };
 
 /// Maximum number of steps in a search. A step tests one operation against one state.
@@ -71,7 +71,7 @@ struct ChoicePoint {
 /// The state of a search.
 pub struct Search<'c, 'h> {
     component: &'c mut Component<'h>,
-    space: Space,
+    space: StateSpace,
     /// Beginnings and ends of operations in order; ends have the top bit set.
     events: Vec<u32>,
     /// For each operation: its *slot*, which is its position in the bit sets below while the operation is pending.
@@ -95,12 +95,12 @@ pub struct Search<'c, 'h> {
     has_complex_writers: bool,
     /// A hash of the pending operations with a known outcome that have already taken effect.
     hash: u64,
-    demand: Demand,
+    demand: ValueDemand,
     undo_log: Vec<UndoEntry>,
     choice_points: Vec<ChoicePoint>,
     /// Candidates of all choices, as (priority, operation). The operation `NONE` stands for a silent end.
     candidates: Vec<(u64, u32)>,
-    visited: Visited,
+    visited: VisitedStates,
     /// For each class of equal operations, its latest candidate: the `collection_number` at which the candidate was
     /// collected, and its index in `candidates`.
     class_candidates: Vec<(u32, u32)>,
@@ -124,13 +124,13 @@ impl<'c, 'h> Search<'c, 'h> {
         if let Some(op) = component.ops.iter().find(|op| !op.is_unknown() && is_impossible(op)) {
             return SearchResult::NoOrder(op.id);
         }
-        let (space, state) = Space::new(component);
-        let events = events(component);
-        let (slot, slots) = slots(component, &events);
+        let (space, state) = StateSpace::new(component);
+        let events = sorted_events(component);
+        let (slot, slots) = assign_slots(component, &events);
         let words = slots.div_ceil(64).max(1);
         let classes = component.ops.iter().filter(|op| op.writes).map(|op| op.class + 1).max().unwrap_or(0);
         let mut search = Search {
-            demand: Demand::new(component),
+            demand: ValueDemand::new(component),
             space,
             events,
             slot,
@@ -161,7 +161,7 @@ impl<'c, 'h> Search<'c, 'h> {
             undo_log: Vec::with_capacity(component.ops.len() * 4),
             choice_points: Vec::new(),
             candidates: Vec::new(),
-            visited: Visited::new(words),
+            visited: VisitedStates::new(words),
             class_candidates: vec![(0, 0); classes as usize * 2],
             collection_number: 0,
             steps: 0,
@@ -235,7 +235,7 @@ impl<'c, 'h> Search<'c, 'h> {
             } else if self.taken[word] & bit != 0 {
                 let was_silent = self.silent[word] & bit != 0;
                 self.undo_log.push(UndoEntry::End(op as u32, was_silent));
-                self.leave(op);
+                self.remove_pending(op);
             } else {
                 return event;
             }
@@ -246,7 +246,7 @@ impl<'c, 'h> Search<'c, 'h> {
 
     fn begin(&mut self, op: usize, state: u32) {
         self.undo_log.push(UndoEntry::Begin(op as u32));
-        self.enter(op);
+        self.add_pending(op);
         self.steps += 1;
         if self.space.step(self.component, op, state) == Some(state) {
             self.handle_no_op(op);
@@ -290,11 +290,11 @@ impl<'c, 'h> Search<'c, 'h> {
             // If no operation needs this write, and it absorbs no other write, then ending silently is the only choice.
             let overwrites = self.component.ops[ending].overwritten_key != NONE;
             let is_needed = |value: &u32| match self.component.values.has_appends() {
-                true => !self.component.values.is_junk(*value),
+                true => !self.component.values.is_unobserved(*value),
                 false => self.demand.all_readers[*value as usize] > 0,
             };
             let is_unneeded = !self.observes_inequality && !self.demand.written_values(ending).iter().any(is_needed);
-            if overwrites && is_unneeded && !self.absorbs(ending) {
+            if overwrites && is_unneeded && !self.absorbs_pending_write(ending) {
                 return;
             }
         }
@@ -312,7 +312,7 @@ impl<'c, 'h> Search<'c, 'h> {
                 self.steps += 1;
                 let Some(next) = self.space.step(self.component, op, state) else { continue };
                 // Writing the current value again is useful only if that absorbs another pending write.
-                let absorbs = next == state && self.absorbs(op);
+                let absorbs = next == state && self.absorbs_pending_write(op);
                 if next == state && !absorbs {
                     continue;
                 }
@@ -345,7 +345,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     /// Whether `op` absorbs another pending write, which could then take effect silently just before `op`.
-    fn absorbs(&self, op: usize) -> bool {
+    fn absorbs_pending_write(&self, op: usize) -> bool {
         let key = self.component.ops[op].overwritten_key;
         key != NONE
             && (0..self.taken.len()).any(|word| {
@@ -361,7 +361,7 @@ impl<'c, 'h> Search<'c, 'h> {
     fn is_change_needed(&mut self, from: u32, to: u32) -> bool {
         let has_appends = self.component.values.has_appends();
         let is_needed = |value: u32| match has_appends {
-            true => !self.component.values.is_junk(value),
+            true => !self.component.values.is_unobserved(value),
             false => self.demand.all_readers[value as usize] > 0,
         };
         // With several keys, a change may be just one of several steps towards a state that an observer needs. So it
@@ -444,7 +444,11 @@ impl<'c, 'h> Search<'c, 'h> {
             }
         }
         self.take(op);
-        if self.space.changes(state, next).any(|(old, new)| self.demand.is_lost(&self.component.values, old, new)) {
+        if self
+            .space
+            .changes(state, next)
+            .any(|(old, new)| self.demand.loses_required_value(&self.component.values, old, new))
+        {
             return None;
         }
         self.handle_no_ops(next);
@@ -486,7 +490,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     /// Adds an operation to the pending ones.
-    fn enter(&mut self, op: usize) {
+    fn add_pending(&mut self, op: usize) {
         let slot = self.slot[op];
         let (word, bit) = word_and_bit(slot);
         self.op_in_slot[slot as usize] = op as u32;
@@ -498,7 +502,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     /// Removes an operation that has taken effect from the pending ones.
-    fn leave(&mut self, op: usize) {
+    fn remove_pending(&mut self, op: usize) {
         let (word, bit) = word_and_bit(self.slot[op]);
         for mask in [&mut self.observers, &mut self.writers, &mut self.taken, &mut self.silent] {
             mask[word] &= !bit;
@@ -518,7 +522,7 @@ impl<'c, 'h> Search<'c, 'h> {
                 }
                 UndoEntry::End(op, was_silent) => {
                     let (word, bit) = word_and_bit(self.slot[op as usize]);
-                    self.enter(op as usize);
+                    self.add_pending(op as usize);
                     self.taken[word] |= bit;
                     self.silent[word] = if was_silent { self.silent[word] | bit } else { self.silent[word] & !bit };
                     self.hash ^= mix(u64::from(op));
@@ -564,7 +568,7 @@ fn pop_lowest_bit(word: &mut u64) -> Option<usize> {
 
 /// Beginnings and ends in order; ends have the top bit set. If a beginning and an end have the same event number in the
 /// history, the beginning comes first.
-fn events(component: &Component<'_>) -> Vec<u32> {
+fn sorted_events(component: &Component<'_>) -> Vec<u32> {
     let mut begins: Vec<(u64, u32)> = (0..).zip(&component.ops).map(|(at, op)| (op.earliest, at)).collect();
     begins.sort_unstable();
     let known_outcome = (0..).zip(&component.ops).filter(|(_, op)| !op.is_unknown());
@@ -582,7 +586,7 @@ fn events(component: &Component<'_>) -> Vec<u32> {
 
 /// Assigns each operation a slot. Operations that are pending at the same time get different slots. Also returns the
 /// number of slots.
-fn slots(component: &Component<'_>, events: &[u32]) -> (Vec<u32>, usize) {
+fn assign_slots(component: &Component<'_>, events: &[u32]) -> (Vec<u32>, usize) {
     let mut slot = vec![0; component.ops.len()];
     let mut free = Vec::new();
     let mut count = 0;

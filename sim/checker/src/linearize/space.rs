@@ -14,22 +14,22 @@ use std::collections::BTreeMap;
 const STATE_WORDS_MAX: usize = 32 << 20;
 
 /// The known states, and the transitions between them.
-pub struct Space {
+pub struct StateSpace {
     key_count: usize,
     /// All states, one after the other. Each state consists of `key_count` values, one per key.
     states: Vec<u32>,
     /// A hash table with open addressing that finds a state's number by its values. `u32::MAX` marks an empty slot.
     table: Vec<u32>,
-    /// The cached results of [`Space::step`], by (operation, state).
+    /// The cached results of [`StateSpace::step`], by (operation, state).
     transitions: BTreeMap<(u32, u32), Option<u32>>,
     scratch: Vec<u32>,
     is_register: bool,
 }
 
-impl Space {
+impl StateSpace {
     /// Creates the state space of a component. Also returns the initial state.
-    pub fn new(component: &Component<'_>) -> (Space, u32) {
-        let mut space = Space {
+    pub fn new(component: &Component<'_>) -> (StateSpace, u32) {
+        let mut space = StateSpace {
             key_count: component.initial.len(),
             states: Vec::new(),
             table: Vec::new(),

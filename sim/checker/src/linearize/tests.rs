@@ -21,7 +21,7 @@ impl Random {
         (self.0.next_u64() % limit as u64) as usize
     }
 
-    pub(super) fn percent(&mut self, share: usize) -> bool {
+    pub(super) fn chance_in_percent(&mut self, share: usize) -> bool {
         self.below(100) < share
     }
 }
@@ -64,11 +64,11 @@ impl Sample {
             let request = generate_request(&mut rng, id);
             let outcome = Outcome::Unknown;
             planned.push(PlannedOperation { process: id as u64 % 5, request, outcome, began, ended: Some(ended) });
-            if rng.percent(not_done_percent) {
+            if rng.chance_in_percent(not_done_percent) {
                 planned[id].outcome = Outcome::NotDone;
-            } else if rng.percent(unknown_percent) {
+            } else if rng.chance_in_percent(unknown_percent) {
                 planned[id].ended = None;
-                if rng.percent(60) {
+                if rng.chance_in_percent(60) {
                     effect_times.push((effect_time + rng.below(200) as u64, id));
                 }
             } else {
@@ -118,7 +118,7 @@ impl Sample {
 }
 
 fn request(rng: &mut Random, id: usize) -> Vec<StoreCommand> {
-    let command_count = if rng.percent(15) { 2 + rng.below(2) } else { 1 };
+    let command_count = if rng.chance_in_percent(15) { 2 + rng.below(2) } else { 1 };
     (0..command_count).map(|position| store_command(rng, id * 4 + position)).collect()
 }
 
@@ -130,17 +130,18 @@ fn writes_a_key_twice(request: &[StoreCommand]) -> bool {
 fn store_command(rng: &mut Random, number: usize) -> StoreCommand {
     let key = Data::from(["a", "b", "c"][rng.below(3)]);
     // Most values are unique. The others are shared by several writes, so a read of one does not identify its write.
-    let value =
-        |rng: &mut Random| if rng.percent(80) { Data::from(&*format!("v{number}")) } else { Data::from("same") };
+    let value = |rng: &mut Random| {
+        if rng.chance_in_percent(80) { Data::from(&*format!("v{number}")) } else { Data::from("same") }
+    };
     match rng.below(10) {
         0..4 => StoreCommand::Put { value: value(rng), key },
         4 => StoreCommand::Delete { key },
         5 => {
-            let expected = (!rng.percent(40)).then(|| Data::from("same"));
+            let expected = (!rng.chance_in_percent(40)).then(|| Data::from("same"));
             StoreCommand::Cas { value: value(rng), key, expected }
         }
         6 => StoreCommand::Exists { key },
-        7 if rng.percent(50) => StoreCommand::Count,
+        7 if rng.chance_in_percent(50) => StoreCommand::Count,
         7 => list(rng, key),
         _ => StoreCommand::Get { key },
     }
@@ -148,9 +149,9 @@ fn store_command(rng: &mut Random, number: usize) -> StoreCommand {
 
 /// A random list request.
 pub(super) fn list(rng: &mut Random, key: Data) -> StoreCommand {
-    let prefix = if rng.percent(50) { key } else { "".into() };
-    let from = if rng.percent(30) { Data::from(["a\0", "b", "d"][rng.below(3)]) } else { "".into() };
-    StoreCommand::List { prefix, limit: 1 + rng.below(3) as u32, from, keys_only: rng.percent(30) }
+    let prefix = if rng.chance_in_percent(50) { key } else { "".into() };
+    let from = if rng.chance_in_percent(30) { Data::from(["a\0", "b", "d"][rng.below(3)]) } else { "".into() };
+    StoreCommand::List { prefix, limit: 1 + rng.below(3) as u32, from, keys_only: rng.chance_in_percent(30) }
 }
 
 /// Ways to falsify a history. Each corresponds to a bug that a cluster could have.
@@ -376,7 +377,7 @@ fn get() -> StoreCommand {
     StoreCommand::Get { key: "k".into() }
 }
 
-fn written(revision: u64) -> Outcome {
+fn written_outcome(revision: u64) -> Outcome {
     Outcome::Done { revision: Some(revision), answers: vec![CommandReply::Written { modified: Some(revision) }] }
 }
 
@@ -385,16 +386,16 @@ fn value(text: &str, revision: u64, (created, modified, version): (u64, u64, u64
     Outcome::Done { revision: Some(revision), answers: vec![CommandReply::Value { value: text.into(), metadata }] }
 }
 
-fn illegal(history: &History) -> Illegal {
+fn expect_illegal(history: &History) -> Illegal {
     let Verdict::Illegal(illegal) = check(history) else { panic!("must not be linearizable:\n{history}") };
     illegal
 }
 
 #[test]
 fn stale_read_is_reported_with_the_missed_write() {
-    let illegal = illegal(&history(vec![
-        (0, Some(1), put("a"), written(1)),
-        (2, Some(3), put("b"), written(2)),
+    let illegal = expect_illegal(&history(vec![
+        (0, Some(1), put("a"), written_outcome(1)),
+        (2, Some(3), put("b"), written_outcome(2)),
         (4, Some(5), get(), value("a", 1, (1, 1, 1))),
     ]));
     assert_eq!(illegal.operations, [2, 1]);
@@ -403,9 +404,9 @@ fn stale_read_is_reported_with_the_missed_write() {
 
 #[test]
 fn wrong_value_is_reported_with_the_last_write() {
-    let illegal = illegal(&history(vec![
-        (0, Some(1), put("a"), written(1)),
-        (2, Some(3), put("b"), written(2)),
+    let illegal = expect_illegal(&history(vec![
+        (0, Some(1), put("a"), written_outcome(1)),
+        (2, Some(3), put("b"), written_outcome(2)),
         (4, Some(5), get(), value("a", 2, (1, 1, 1))),
     ]));
     assert_eq!(illegal.operations, [1, 2]);
@@ -413,7 +414,10 @@ fn wrong_value_is_reported_with_the_last_write() {
 
 #[test]
 fn two_writes_at_one_revision_are_illegal() {
-    let illegal = illegal(&history(vec![(0, Some(9), put("a"), written(1)), (0, Some(9), put("b"), written(1))]));
+    let illegal = expect_illegal(&history(vec![
+        (0, Some(9), put("a"), written_outcome(1)),
+        (0, Some(9), put("b"), written_outcome(1)),
+    ]));
     assert_eq!(illegal.operations, [0, 1]);
 }
 
@@ -429,7 +433,7 @@ fn writes_not_done_are_invisible_and_unknown_writes_may_be_visible() {
 fn unknown_write_takes_effect_only_after_its_invocation() {
     for (began, is_legal) in [(0, true), (5, true), (20, false)] {
         let history = history(vec![
-            (1, Some(2), put("a"), written(1)),
+            (1, Some(2), put("a"), written_outcome(1)),
             (began, None, put("late"), Outcome::Unknown),
             (10, Some(11), get(), value("late", 2, (1, 2, 2))),
         ]);
@@ -439,7 +443,7 @@ fn unknown_write_takes_effect_only_after_its_invocation() {
 
 #[test]
 fn revision_without_possible_writer_is_illegal() {
-    let illegal = illegal(&history(vec![(0, Some(1), put("a"), written(2))]));
+    let illegal = expect_illegal(&history(vec![(0, Some(1), put("a"), written_outcome(2))]));
     assert!(illegal.reason.contains("revision 2"), "{}", illegal.reason);
 }
 
@@ -447,7 +451,8 @@ fn revision_without_possible_writer_is_illegal() {
 fn unknown_writes_of_unread_values_are_not_tried_in_every_order() {
     for (version, is_legal) in [(11, true), (12, false)] {
         let unknown = (0..30).map(|at| (at, None, put(&at.to_string()), Outcome::Unknown));
-        let known = [(40, Some(41), put("a"), written(11)), (42, Some(43), get(), value("a", 11, (1, 11, version)))];
+        let known =
+            [(40, Some(41), put("a"), written_outcome(11)), (42, Some(43), get(), value("a", 11, (1, 11, version)))];
         let verdict = check(&history(unknown.chain(known).collect()));
         assert_eq!((verdict.is_ok(), matches!(verdict, Verdict::Illegal(_))), (is_legal, !is_legal), "{verdict:?}");
     }

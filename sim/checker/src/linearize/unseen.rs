@@ -46,7 +46,9 @@ struct KeyAccesses<'h> {
 /// Leaves out unknown writes that make no difference.
 pub fn leave_out_unseen(history: &History, inclusions: &mut [Inclusion]) {
     let mut keys: BTreeMap<&Data, KeyAccesses<'_>> = BTreeMap::new();
-    for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| inclusions[*id] != Inclusion::Out) {
+    for (id, operation) in
+        history.operations().iter().enumerate().filter(|(id, _)| inclusions[*id] != Inclusion::LeftOut)
+    {
         let has_one_command = operation.request.len() == 1;
         for command in &operation.request {
             // A count or list request reads many keys. If the history contains one, no write is left out.
@@ -131,7 +133,7 @@ impl<'h> KeyAccesses<'h> {
             *count += 1;
             let is_kept = access.began <= last_use && *count <= uses_max;
             if !is_kept {
-                inclusions[access.id] = Inclusion::Out;
+                inclusions[access.id] = Inclusion::LeftOut;
             }
             is_kept
         });
@@ -196,7 +198,7 @@ impl<'h> KeyAccesses<'h> {
                 && access.began <= last_read_deadline
                 && (is_seen || access.appends && written.0.is_empty());
             if !is_kept {
-                inclusions[access.id] = Inclusion::Out;
+                inclusions[access.id] = Inclusion::LeftOut;
             }
             is_kept
         });

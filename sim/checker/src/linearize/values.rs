@@ -81,6 +81,13 @@ struct Node {
     length: u32,
 }
 
+/// The observed values of `key` at the positions `from..to` of [`Values::observed_numbers`].
+pub(super) struct ReachableRange {
+    pub key: u32,
+    pub from: u32,
+    pub to: u32,
+}
+
 /// The possible values of the keys in a component. Each key has two special values, *missing* and *junk*. The special
 /// values of all keys have the lowest numbers.
 pub struct Values<'a> {
@@ -132,16 +139,15 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// Returns `(key, from, to)`. `key` is the key of `value`. Appends to `value` can produce the observed values at
-    /// the positions `from..to` of [`Values::observed_numbers`].
-    pub fn reachable_range(&self, value: u32) -> (u32, u32, u32) {
+    /// The observed values that appends to `value` can produce.
+    pub fn reachable_range(&self, value: u32) -> ReachableRange {
         if value < 2 * self.key_count {
             let key = value / 2;
-            let reachable_count = if self.is_junk(value) { 0 } else { self.sorted[key as usize].len() as u32 };
-            return (key, 0, reachable_count);
+            let reachable_count = if self.is_unobserved(value) { 0 } else { self.sorted[key as usize].len() as u32 };
+            return ReachableRange { key, from: 0, to: reachable_count };
         }
         let Node { key, from, to, .. } = self.nodes[(value - 2 * self.key_count) as usize];
-        (key, from, to)
+        ReachableRange { key, from, to }
     }
 
     /// The numbers of a key's observed values, sorted by content. Only available with appends.
@@ -166,7 +172,7 @@ impl<'a> Values<'a> {
     }
 
     /// The number that stands for all values of `key` that no operation observes, not even after appends.
-    pub fn junk(key: u32) -> u32 {
+    pub fn unobserved(key: u32) -> u32 {
         2 * key + 1
     }
 
@@ -174,7 +180,7 @@ impl<'a> Values<'a> {
         value < 2 * self.key_count && value.is_multiple_of(2)
     }
 
-    pub fn is_junk(&self, value: u32) -> bool {
+    pub fn is_unobserved(&self, value: u32) -> bool {
         value < 2 * self.key_count && value % 2 == 1
     }
 
@@ -192,7 +198,7 @@ impl<'a> Values<'a> {
         if self.has_appends {
             return self.node(key, 0, self.sorted[key as usize].len(), 0, value);
         }
-        self.observed.find(key, value).map_or(Self::junk(key), |number| 2 * self.key_count + number)
+        self.observed.find(key, value).map_or(Self::unobserved(key), |number| 2 * self.key_count + number)
     }
 
     /// The result of appending `suffix` to a value.
@@ -200,7 +206,7 @@ impl<'a> Values<'a> {
         if value == Self::missing(key) {
             return self.number(key, suffix);
         }
-        if self.is_junk(value) {
+        if self.is_unobserved(value) {
             return value;
         }
         if let Some(&result) = self.append_cache.get(&(value, suffix)) {
@@ -218,7 +224,7 @@ impl<'a> Values<'a> {
         let strings = &self.sorted[key as usize][from..to];
         let first = strings.partition_point(|string| string[length..] < *suffix);
         if !strings.get(first).is_some_and(|string| string[length..].starts_with(suffix)) {
-            return Self::junk(key);
+            return Self::unobserved(key);
         }
         let match_count = strings[first..].partition_point(|string| string[length..].starts_with(suffix));
         let first = (from + first) as u32;
@@ -247,9 +253,9 @@ mod tests {
         assert_eq!(values.append(0, empty, b"a"), a);
         assert_eq!((values.append(0, a, b"b"), values.append(0, a, b"bc")), (ab, abc));
         let unseen = values.number(0, b"x");
-        assert!(values.is_junk(unseen));
+        assert!(values.is_unobserved(unseen));
         let unobservable = values.append(0, abc, b"d");
-        assert!(values.is_junk(unobservable) && values.append(0, unobservable, b"") == unobservable);
+        assert!(values.is_unobserved(unobservable) && values.append(0, unobservable, b"") == unobservable);
         assert_eq!(values.append(0, abc, b""), abc);
     }
 }

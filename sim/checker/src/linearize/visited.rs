@@ -12,7 +12,7 @@ const CHAIN_MAX: u32 = 64;
 const NONE: u32 = u32::MAX;
 
 /// The visited search states.
-pub struct Visited {
+pub struct VisitedStates {
     /// The size of a bit set in words.
     words_per_set: usize,
     /// For each search state: one word with the event and the state of the keys, then the bit sets of the operations in
@@ -24,7 +24,7 @@ pub struct Visited {
     table: Vec<u32>,
 }
 
-impl Visited {
+impl VisitedStates {
     /// Creates an empty table for bit sets of `words_per_set` words.
     pub fn new(words_per_set: usize) -> Self {
         Self { words_per_set, words: Vec::new(), chain: Vec::new(), table: vec![NONE; 64] }

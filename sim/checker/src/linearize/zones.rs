@@ -27,7 +27,7 @@ struct Cluster {
 /// Finds a valid order for a component (an independent part of the history), or else operations that contradict each
 /// other. Returns `None` if the check does not apply.
 pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>> {
-    let clusters = clusters(component)?;
+    let clusters = group_by_value(component)?;
     if let Err(orphan_read) = clusters {
         return Some(Err(vec![component.ops[orphan_read as usize].id]));
     }
@@ -91,7 +91,7 @@ impl Cluster {
 
 /// Groups the operations by value. The inner error is a read of a value that nobody wrote. Returns `None` if there are
 /// operations other than reads and writes, or two writes of the same value.
-fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
+fn group_by_value(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
     if !component.is_register || component.values.has_appends() {
         return None;
     }
@@ -108,7 +108,7 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
             Action::Nothing => continue,
             _ => return None,
         };
-        let cluster = if is_write && component.values.is_junk(value) {
+        let cluster = if is_write && component.values.is_unobserved(value) {
             junk_clusters.push(Cluster::EMPTY);
             junk_clusters.last_mut()?
         } else {
@@ -151,7 +151,7 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     for (at, cluster) in (0..).zip(clusters) {
         let op = if cluster.write == NONE { cluster.last } else { cluster.write };
         if let Some(CompiledCommand::Key(_, Action::Expect(value) | Action::Put(value))) = first_command(component, op)
-            && !component.values.is_junk(*value)
+            && !component.values.is_unobserved(*value)
         {
             position[*value as usize] = at;
         }

@@ -1,6 +1,6 @@
 //! Builds simulators that contain the mutants, and runs a search for each mutant.
 
-use super::{Simulator, Spec, Tree, switches};
+use super::{MutantSimulator, Spec, WorkspaceCopy, switches};
 use std::{
     collections::BTreeMap,
     iter,
@@ -19,16 +19,16 @@ const SINGLE_PROFILE: &str = "mutants";
 /// The cargo profile for a build with many bugs, whose searches take longer than the build.
 const SHARED_PROFILE: &str = "release";
 
-pub struct Bench<'a> {
+pub struct MutantBuilder<'a> {
     root: &'a Path,
-    tree: Tree,
+    tree: WorkspaceCopy,
     cargo: PathBuf,
 }
 
-impl<'a> Bench<'a> {
+impl<'a> MutantBuilder<'a> {
     /// `scratch` is the directory for the copy of the workspace `root`.
     pub fn new(root: &'a Path, scratch: &Path, cargo: PathBuf) -> Result<Self, String> {
-        Ok(Self { root, tree: Tree::new(root, scratch)?, cargo })
+        Ok(Self { root, tree: WorkspaceCopy::new(root, scratch)?, cargo })
     }
 
     /// Calls `search` for each spec, with a simulator in which only that bug is active, and passes the result to
@@ -37,7 +37,7 @@ impl<'a> Bench<'a> {
     pub fn for_each<T: Send>(
         &self,
         specs: &[Spec],
-        search: impl Fn(&Simulator) -> Result<T, String> + Sync,
+        search: impl Fn(&MutantSimulator) -> Result<T, String> + Sync,
         mut record: impl FnMut(&Spec, T) -> Result<(), String>,
     ) -> Result<(), String> {
         let mut shared = Vec::new();
@@ -68,12 +68,12 @@ impl<'a> Bench<'a> {
     }
 
     /// Removes the bugs from the copy of the source tree.
-    pub fn clean(&self) -> Result<(), String> {
+    pub fn remove_mutants(&self) -> Result<(), String> {
         self.tree.update(&BTreeMap::new())
     }
 
-    fn simulator<'s>(&self, spec: &'s Spec, binary: &'s Path) -> Simulator<'s> {
-        Simulator { spec, binary, out_dir: self.tree.scratch().join("found").join(&spec.name) }
+    fn simulator<'s>(&self, spec: &'s Spec, binary: &'s Path) -> MutantSimulator<'s> {
+        MutantSimulator { spec, binary, out_dir: self.tree.scratch().join("found").join(&spec.name) }
     }
 
     /// Builds the simulator from the workspace with these edited files, and returns the path of the binary.

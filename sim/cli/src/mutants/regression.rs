@@ -4,7 +4,7 @@
 //! with the bug, and pass without it. A scenario becomes outdated when it passes even with the bug, usually because the
 //! timing of the code has changed.
 
-use super::{Simulator, read};
+use super::{MutantSimulator, read};
 use crate::{failing::write, workloads};
 use iosdb_sim::{
     Scenario,
@@ -44,7 +44,7 @@ fn problem_without_bug(scenario: &Scenario) -> Option<String> {
     expectation_mismatch(scenario, &outcome).or_else(|| first_ineffective_line(scenario, &outcome))
 }
 
-impl Simulator<'_> {
+impl MutantSimulator<'_> {
     /// Checks that `file` fails with the bug and passes without it. The inner result is the oracle that fires with the
     /// bug, or the reason why the check fails. The outer error means that the check could not be run.
     pub fn check_regression(&self, file: &Path) -> Result<Result<String, String>, String> {
@@ -52,8 +52,8 @@ impl Simulator<'_> {
         if let Some(problem) = problem_without_bug(&scenario) {
             return Ok(Err(format!("it fails without its bug: {problem}")));
         }
-        let source = ["--scenario", &file.to_string_lossy()];
-        let (summary, _) = self.sweep(&source, scenario.seed..scenario.seed + 1)?;
+        let scenario_arguments = ["--scenario", &file.to_string_lossy()];
+        let (summary, _) = self.sweep_until_failure(&scenario_arguments, scenario.seed..scenario.seed + 1)?;
         Ok(summary
             .violations
             .into_iter()
@@ -69,9 +69,9 @@ impl Simulator<'_> {
         let old_text = read(file)?;
         let comment: String = old_text.split_inclusive('\n').filter(|line| line.starts_with('#')).collect();
         let generated = (["--profile", self.spec.profile.name()], self.spec.seeds.unwrap_or(GENERATED_SEEDS));
-        for (source, seed_count) in [(["--scenario", &path], FILE_SEEDS), generated] {
+        for (scenario_arguments, seed_count) in [(["--scenario", &path], FILE_SEEDS), generated] {
             let mut seeds = 0..seed_count;
-            while let Some(failure) = self.next_failure(&source, &mut seeds)? {
+            while let Some(failure) = self.next_failure(&scenario_arguments, &mut seeds)? {
                 // A line of the shrunk scenario may wait for an event that only the bug causes. Such a scenario does
                 // not pass without the bug, so the next failure is tried.
                 let shrunk = crate::read(&self.shrink_and_replay(&failure)?.file)?;
@@ -88,11 +88,11 @@ impl Simulator<'_> {
     }
 
     /// Consumes seeds until one fails, and returns its scenario file.
-    fn next_failure(&self, source: &[&str], seeds: &mut Range<u64>) -> Result<Option<PathBuf>, String> {
+    fn next_failure(&self, scenario_arguments: &[&str], seeds: &mut Range<u64>) -> Result<Option<PathBuf>, String> {
         if seeds.is_empty() {
             return Ok(None);
         }
-        let violation = self.sweep(source, seeds.clone())?.0.violations.into_iter().next();
+        let violation = self.sweep_until_failure(scenario_arguments, seeds.clone())?.0.violations.into_iter().next();
         seeds.start = violation.as_ref().map_or(seeds.end, |violation| violation.seed + 1);
         Ok(violation.map(|violation| violation.scenario.into()))
     }

@@ -33,7 +33,7 @@ const SEEDS_PER_SECOND_MIN: u64 = 10;
 const EXIT_TIMEOUT: i32 = 152;
 
 /// A simulator that contains one active bug.
-pub struct Simulator<'a> {
+pub struct MutantSimulator<'a> {
     pub spec: &'a Spec,
     pub(super) binary: &'a Path,
     /// The directory for the failing scenarios of this bug.
@@ -79,14 +79,14 @@ pub struct ShrunkScenario {
     pub file: PathBuf,
 }
 
-impl Simulator<'_> {
+impl MutantSimulator<'_> {
     /// Runs the campaigns, and shrinks the first failure. Returns an error if the result is unknown, for example
     /// because a campaign hangs.
     pub fn trial(&self, root: &Path, campaigns: usize) -> Result<Trial, String> {
         let spec = self.spec;
         let mut results = Vec::new();
         for first_seed in FIRST_SEEDS.into_iter().take(campaigns) {
-            let figures = spec.expects(FAILOVER).then(|| root.join(FIGURES_FILE));
+            let figures = spec.expects_oracle(FAILOVER).then(|| root.join(FIGURES_FILE));
             let result = self.campaign(spec.campaign(first_seed), Refinement::Off, figures.as_deref())?;
             // The trial fails as soon as one campaign misses a bug, or reports a violation for a harmless change.
             let trial_failed = result.caught.is_some() == spec.harmless;
@@ -120,8 +120,8 @@ impl Simulator<'_> {
         refinement: Refinement,
         figures: Option<&Path>,
     ) -> Result<CampaignResult, String> {
-        let source = ["--profile", self.spec.profile.name(), "--refinement", refinement.name()];
-        let (summary, seconds) = self.sweep(&source, seeds)?;
+        let scenario_arguments = ["--profile", self.spec.profile.name(), "--refinement", refinement.name()];
+        let (summary, seconds) = self.sweep_until_failure(&scenario_arguments, seeds)?;
         let caught = match (summary.violations.into_iter().next(), figures) {
             (Some(violated), _) => Some((violated.oracle, PathBuf::from(violated.scenario))),
             (None, Some(figures)) if !compare(&summary.failovers, figures)?.1 => {
@@ -133,9 +133,15 @@ impl Simulator<'_> {
     }
 
     /// Runs seeds of the `source` options until one fails. Returns the report, and the seconds of CPU time.
-    pub(super) fn sweep(&self, source: &[&str], seeds: Range<u64>) -> Result<(Summary, f64), String> {
+    pub(super) fn sweep_until_failure(
+        &self,
+        scenario_arguments: &[&str],
+        seeds: Range<u64>,
+    ) -> Result<(Summary, f64), String> {
         let range = format!("{seeds:?}");
-        let options = [source, &["--seeds", &range, "--jobs=1", "--first", "--no-shrink", "--json", "--out"]].concat();
+        let options =
+            [scenario_arguments, &["--seeds", &range, "--jobs=1", "--first", "--no-shrink", "--json", "--out"]]
+                .concat();
         let arguments: Vec<&OsStr> = options.into_iter().map(OsStr::new).chain([self.out_dir.as_ref()]).collect();
         let (output, seconds) = self.run(&arguments)?;
         let summary = serde_json::from_slice(&output.stdout);
@@ -183,7 +189,7 @@ fn seconds_of_children(times: &str) -> Option<f64> {
 /// The digest of these seeds when they run in the current process, which has no mutant.
 fn digest_without_bug(profile: Profile, seeds: Range<u64>) -> String {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let sweep = Sweep { source: profile.into(), seeds, shard: Shard::WHOLE, jobs };
+    let sweep = Sweep { source: profile.into(), seeds, shard: Shard::ALL_SEEDS, jobs };
     format!("{:016x}", sweep.run(&workloads::new_world, &|| false, &|_| {}).digest)
 }
 
@@ -204,7 +210,7 @@ impl Trial {
         if let Some(shrunk) = self.shrunk.as_ref().filter(|shrunk| !shrunk.reproduces_failure) {
             return Some(format!("{} does not reproduce its expected violation", shrunk.file.display()));
         }
-        let unexpected = caught.into_iter().find(|oracle| !self.spec.expects(oracle));
+        let unexpected = caught.into_iter().find(|oracle| !self.spec.expects_oracle(oracle));
         unexpected.map(|oracle| format!("{oracle} fires, which is not among {}", self.spec.oracles.join(", ")))
     }
 
@@ -260,7 +266,7 @@ pub(super) mod tests {
     #[test]
     fn run_reports_exit_code_switch_and_cpu_time() {
         let spec = trial("bug", &[], &[]).spec;
-        let shell = Simulator { spec: &spec, binary: Path::new("sh"), out_dir: PathBuf::new() };
+        let shell = MutantSimulator { spec: &spec, binary: Path::new("sh"), out_dir: PathBuf::new() };
         let run = |script: &str| shell.run(&["-c".as_ref(), script.as_ref()]);
         let (output, seconds) = run("echo $IOS_MUTANT; ulimit -t; sleep 1; exit 1").unwrap();
         assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b"bug\n610\n"[..]));

@@ -83,7 +83,7 @@ impl Spec {
         if self.seeds.is_some_and(|seeds| !(1..=SEEDS_MAX).contains(&seeds)) {
             return Err(format!("`seeds` must be from 1 to {SEEDS_MAX}"));
         }
-        let Some(Edit { file, .. }) = self.edits.iter().find(|edit| !is_in_tree(&edit.file)) else {
+        let Some(Edit { file, .. }) = self.edits.iter().find(|edit| !stays_inside_workspace(&edit.file)) else {
             return if self.edits.is_empty() { Err("the spec changes nothing".into()) } else { Ok(()) };
         };
         Err(format!("{file} is not a path from the root of the workspace"))
@@ -117,13 +117,13 @@ impl Spec {
     }
 
     /// Whether this oracle is allowed to be the first to find the bug.
-    pub fn expects(&self, oracle: &str) -> bool {
+    pub fn expects_oracle(&self, oracle: &str) -> bool {
         self.oracles.iter().any(|expected| expected == oracle)
     }
 }
 
 /// Whether a path stays inside the source tree.
-fn is_in_tree(file: &str) -> bool {
+fn stays_inside_workspace(file: &str) -> bool {
     let path = Path::new(file);
     path.components().count() > 0 && path.components().all(|part| matches!(part, Component::Normal(_)))
 }

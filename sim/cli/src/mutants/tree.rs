@@ -16,12 +16,12 @@ const SKIPPED_DIRECTORIES: [&str; 4] = ["target", "corpus", "artifacts", "mutant
 const MANIFESTS: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 
 #[derive(Clone, Debug)]
-pub struct Tree {
+pub struct WorkspaceCopy {
     root: PathBuf,
     scratch: PathBuf,
 }
 
-impl Tree {
+impl WorkspaceCopy {
     /// Creates the directory `scratch` if needed. It will hold the copy of the workspace `root`, but this call copies
     /// nothing yet.
     pub fn new(root: &Path, scratch: &Path) -> Result<Self, String> {
@@ -126,7 +126,7 @@ mod tests {
         }
         write("core/node/target/c", "");
         write("docs/d", "");
-        let tree = Tree::new(root.path(), scratch.path()).unwrap();
+        let tree = WorkspaceCopy::new(root.path(), scratch.path()).unwrap();
         tree.update(&BTreeMap::new()).unwrap();
         let copy = |file: &str| scratch.path().join(file);
         let read = |file: &str| fs::read_to_string(copy(file)).unwrap();
@@ -148,7 +148,9 @@ mod tests {
         tree.update(&BTreeMap::new()).unwrap();
         assert_eq!(read("core/node/src/mutants/a.rs"), "core/node/src/mutants/a.rs");
         assert!(!copy("core/node/src/b.rs").exists());
-        assert!(Tree::new(scratch.path(), root.path()).is_ok());
-        assert!(Tree::new(&root.path().join("core/node"), scratch.path()).unwrap_err().contains("no Cargo.lock"));
+        assert!(WorkspaceCopy::new(scratch.path(), root.path()).is_ok());
+        assert!(
+            WorkspaceCopy::new(&root.path().join("core/node"), scratch.path()).unwrap_err().contains("no Cargo.lock")
+        );
     }
 }

@@ -122,7 +122,7 @@ pub fn run_worker(job: Job, from: u64, limits: Limits) -> io::Result<String> {
     let response = match shrink(&scenario, SHRINK_EVENTS, world) {
         Some(shrunk) => json!({
             "scenario": shrunk.scenario.with_explanation(&shrunk.violation.to_string()),
-            "lines": [shrunk.sizes.0.lines, shrunk.sizes.1.lines],
+            "lines": [shrunk.original_size.lines, shrunk.size.lines],
             "is_finished": !shrunk.is_budget_exhausted,
         }),
         None => json!({"error": "This run violates nothing, so there is nothing to shrink."}),

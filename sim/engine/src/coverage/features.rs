@@ -24,33 +24,36 @@ const fn from_coverage_points(name: &'static str, points: &'static [CoveragePoin
 
 const FEATURES: &[Feature] = &[
     // Clients.
-    from_coverage_points("native_clients", &[CoveragePoint::NativeAnswered]),
-    from_coverage_points("random_clients", &[CoveragePoint::RandomAnswered]),
-    from_coverage_points("bank_clients", &[CoveragePoint::BankAnswered]),
-    from_coverage_points("etcd_clients", &[CoveragePoint::EtcdAnswered]),
+    from_coverage_points("native_clients", &[CoveragePoint::NativeClientReplied]),
+    from_coverage_points("random_clients", &[CoveragePoint::RandomClientReplied]),
+    from_coverage_points("bank_clients", &[CoveragePoint::BankClientReplied]),
+    from_coverage_points("etcd_clients", &[CoveragePoint::EtcdClientReplied]),
     from_counters("watches", &[Counter::WatchEvents]),
     from_counters("lockers", &[Counter::LocksTaken]),
     from_coverage_points("users", &[CoveragePoint::Authenticated]),
-    from_coverage_points("load", &[CoveragePoint::LoadAnswered]),
+    from_coverage_points("load", &[CoveragePoint::LoadWriteReplied]),
     // Families of faults.
-    from_counters("lost_messages", &[Counter::MessagesDropped, Counter::FramesDamaged, Counter::MessagesOverflowed]),
-    from_counters("late_messages", &[Counter::MessagesReordered, Counter::MessagesLate, Counter::MessagesStuck]),
+    from_counters("lost_messages", &[Counter::MessagesDropped, Counter::FramesCorrupted, Counter::MessagesOverflowed]),
+    from_counters("late_messages", &[Counter::MessagesReordered, Counter::MessagesLate, Counter::MessagesClogged]),
     from_counters("partitions", &[Counter::MessagesCutOff]),
-    from_counters("crashes", &[Counter::CrashesProcess]),
-    from_counters("power_losses", &[Counter::CrashesPower]),
+    from_counters("crashes", &[Counter::ProcessCrashes]),
+    from_counters("power_losses", &[Counter::PowerLosses]),
     from_counters("pauses", &[Counter::Pauses]),
     from_counters("slow_members", &[Counter::DiskSlow, Counter::LinksSlow]),
     from_counters("disk_errors", &[Counter::DiskErrors, Counter::DiskFullErrors]),
-    from_counters("rot", &[Counter::RotBody, Counter::RotSlot, Counter::RotSnapshot, Counter::RotSegment]),
+    from_counters(
+        "rot",
+        &[Counter::BitRotInBody, Counter::BitRotInSlot, Counter::BitRotInSnapshot, Counter::BitRotInSegment],
+    ),
     from_counters(
         "rollbacks",
-        &[Counter::SyncsForgotten, Counter::OldCopiesDetectable, Counter::OldCopiesUndetectable],
+        &[Counter::SyncedDataLosses, Counter::OldCopiesDetectable, Counter::OldCopiesUndetectable],
     ),
     from_coverage_points("clones", &[CoveragePoint::CloneStopped]),
     from_counters("memory_faults", &[Counter::BitsFlipped, Counter::WrongStateHashes]),
     from_counters("clock_drift", &[Counter::ClocksSkewed]),
     from_counters("clock_jumps", &[Counter::ClockJumpsForward, Counter::ClockJumpsBackward]),
-    from_counters("wrong_dates", &[Counter::DatesSet]),
+    from_counters("wrong_dates", &[Counter::WallClocksSetWrong]),
     from_counters("client_faults", &[Counter::ClientDisconnects, Counter::ClientCrashes, Counter::ClientCloses]),
     // Settings, and actions of operators.
     from_coverage_points("default_settings", &[CoveragePoint::DefaultSettings]),
@@ -59,7 +62,7 @@ const FEATURES: &[Feature] = &[
     from_coverage_points("automatic_replacement", &[CoveragePoint::ReplacedAutomatically]),
     from_coverage_points("undo", &[CoveragePoint::UndoApplied]),
     from_coverage_points("archive", &[CoveragePoint::ArchiveReplayed]),
-    from_coverage_points("restore", &[CoveragePoint::RestoredStart]),
+    from_coverage_points("restore", &[CoveragePoint::StartedFromBackup]),
     from_counters("leader_leases", &[Counter::LeaseReads]),
 ];
 
@@ -117,7 +120,7 @@ mod tests {
     #[test]
     fn pairs_count_only_features_of_the_same_run() {
         let mut counts = PairCounts::default();
-        for counter in [Counter::Pauses, Counter::RotSlot] {
+        for counter in [Counter::Pauses, Counter::BitRotInSlot] {
             let mut outcome = Outcome::default();
             outcome.counters.count(counter);
             outcome.coverage.insert(CoveragePoint::UndoApplied);

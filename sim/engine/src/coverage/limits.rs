@@ -62,7 +62,7 @@ pub fn names() -> impl Iterator<Item = String> {
 }
 
 /// The limits that a scenario covers, as positions in the list of all limits.
-pub fn covered(scenario: &Scenario) -> impl Iterator<Item = usize> {
+pub fn covered_positions(scenario: &Scenario) -> impl Iterator<Item = usize> {
     let Scenario { cluster, workload, .. } = scenario;
     let nodes = NODES.iter().map(move |nodes| *nodes == cluster.nodes);
     let cluster = pairs(CLUSTER).map(move |(key, boundary)| cluster.get(key).as_deref() == Some(boundary));

@@ -57,9 +57,9 @@ coverage_points! {
     /// The members begin with the default of every setting.
     DefaultSettings = "default_settings",
     /// The cluster starts with three or five members, and with the default quorum and modes.
-    ShippedModes = "shipped_modes",
+    DefaultModes = "shipped_modes",
     /// A stale read reaches a member that has been without a leader for too long to know the caller's permissions.
-    RightsOutdated = "rights_outdated",
+    PermissionsOutdated = "rights_outdated",
     /// A gateway aborts a stream whose client has made no progress for too long.
     EtcdStreamStalled = "etcd_stream_stalled",
     /// A gateway compacts revisions because of their age.
@@ -83,7 +83,7 @@ coverage_points! {
     /// A zone stays down for longer than an election may take, and the other members keep serving.
     ZoneLossSurvived = "zone_loss_survived",
     /// A zone stays down for longer than an election may take, and the cluster cannot make progress without it.
-    ZoneLossStops = "zone_loss_stops",
+    ZoneLossStopsCluster = "zone_loss_stops",
     /// A recovery without the disks of a lost zone lacks chosen entries.
     ZoneLossLosesWrites = "zone_loss_loses_writes",
     /// A new leader has not executed everything that is chosen.
@@ -95,21 +95,21 @@ coverage_points! {
     /// A leader has a full window of batches that are not executed.
     WindowFull = "window_full",
     /// A member defers executing a large batch until its pending messages and writes have been issued.
-    ExecutesLater = "executes_later",
+    ExecutionDeferred = "executes_later",
     /// A native client gets the reply to an operation of the workload.
-    NativeAnswered = "native_answered",
+    NativeClientReplied = "native_answered",
     /// A client with random requests gets a reply.
-    RandomAnswered = "random_answered",
+    RandomClientReplied = "random_answered",
     /// A bank client gets a reply.
-    BankAnswered = "bank_answered",
+    BankClientReplied = "bank_answered",
     /// A gateway responds to an etcd call.
-    EtcdAnswered = "etcd_answered",
+    EtcdClientReplied = "etcd_answered",
     /// A write that the action `load` has generated gets a reply.
-    LoadAnswered = "load_answered",
+    LoadWriteReplied = "load_answered",
     /// A native client gets a reply while authentication is on.
     Authenticated = "authenticated",
     /// The cluster of the run starts from a backup.
-    RestoredStart = "restored_start",
+    StartedFromBackup = "restored_start",
     /// A request that applies an undo gets a reply.
     UndoApplied = "undo_applied",
     /// A key changes between the plan of an undo and its write.
@@ -124,13 +124,13 @@ coverage_points! {
     /// from one of the two earlier views.
     LateAfterThreeViews = "late_after_three_views",
     /// In one recovery, a member finds corrupt records, and also finds that its log is incomplete.
-    RottenAndLost = "rotten_and_lost",
+    CorruptAndIncompleteLog = "rotten_and_lost",
     /// After corruption on a disk, the intact stable members form a phase 1 quorum only if repaired disks count.
     ReliesOnRepairedCopy = "repaired_copy_counts",
     /// The newest record on a disk is corrupted, and the journal syncs two copies of each header (`Seal::Eager`).
-    NewestRecordRots = "newest_record_rots",
+    NewestRecordCorrupted = "newest_record_rots",
     /// A leader dies before it has executed a chosen batch.
-    LeaderDiesEarly = "leader_dies_early",
+    LeaderDiesBeforeExecuting = "leader_dies_early",
     /// A process dies while it writes one half of its identity file.
     DiesInIdentityWrite = "dies_in_identity",
     /// A process dies during a group commit to a segment.
@@ -146,19 +146,19 @@ coverage_points! {
     /// A process dies again before the first segment of its incarnation exists.
     DiesDuringStartup = "dies_in_opening",
     /// No member runs.
-    NobodyRuns = "nobody_runs",
+    AllMembersDown = "nobody_runs",
     /// A paused leader resumes when another member leads a higher view.
-    DeposedLeaderWakes = "deposed_leader_wakes",
+    DeposedLeaderResumes = "deposed_leader_wakes",
     /// The stable members are healed while a member that is not stable leads.
     LeaderNotStableMember = "leader_outside_core",
     /// A client learns that there is no leader.
-    RefusedNoLeader = "refused_no_leader",
+    RejectedWithoutLeader = "refused_no_leader",
     /// A requested transfer of leadership succeeds.
     TransferDone = "transfer_done",
     /// A leader rejects a transfer, because no successor can lead, or its own proposals are not executed in time.
     TransferRefused = "transfer_refused",
     /// A leader has stepped down for a transfer, and does not hear from a new leader in time.
-    TransferLost = "transfer_lost",
+    TransferTimedOut = "transfer_lost",
     /// A leader hands over to a member with an incomplete log.
     TransferToIncomplete = "transfer_to_incomplete",
     /// A leader is asked to hand over to a member that has lost its state.
@@ -192,7 +192,7 @@ coverage_points! {
     /// A surviving member rejects a request to take over the cluster.
     TakeoverRefused = "takeover_refused",
     /// A member ignores `--force-new-cluster`, because its previous start had it too.
-    ForceIgnored = "force_ignored",
+    ForceNewClusterIgnored = "force_ignored",
     /// A new connection replaces an existing link between two members.
     LinkReplaced = "link_replaced",
     /// A state is restored from an archive: from a full backup and segments of later changes.
@@ -214,23 +214,23 @@ coverage_points! {
     /// The winner of an election replaces its value.
     Proclaimed = "proclaimed",
     /// An attempt by the winner of an election to replace its value is rejected.
-    ProclamationRefused = "proclamation_refused",
+    ProclamationRejected = "proclamation_refused",
     /// An observer reports the winner of an election.
     LeaderObserved = "leader_observed",
     /// The holder of a lock, permit or leadership refreshes its lease, and gets no reply in time.
-    ClaimInDoubt = "claim_in_doubt",
+    LockInDoubt = "claim_in_doubt",
     /// A client loses its lock, permit or leadership before it releases it.
-    ClaimLost = "claim_lost",
+    LockLost = "claim_lost",
     /// A client times out while it waits for a lock, permit or leadership.
-    ClaimGivenUp = "claim_given_up",
+    LockWaitTimedOut = "claim_given_up",
     /// The watch of a waiter or an observer ends, because the history is compacted.
     RecipeWatchCompacted = "recipe_watch_compacted",
     /// A watch that a member has accepted ends, because its user has lost the permission to read the keys.
-    WatchLostRight = "watch_lost_right",
+    WatchLostPermission = "watch_lost_right",
     /// A request is denied, because its user was deleted or got a new password after the login.
     LoginOutdated = "login_outdated",
     /// A write in the session of another user is rejected.
-    ForeignSessionRefused = "foreign_session_refused",
+    ForeignSessionRejected = "foreign_session_refused",
     /// An etcd call gets its reply as JSON.
     EtcdJson = "etcd_json",
     /// An etcd watch continues on a new stream.
@@ -270,7 +270,7 @@ pub const LIFETIMES: [CoveragePoint; 7] = [
     CoveragePoint::TokenExpired,
     CoveragePoint::DefaultLeaseExpired,
     CoveragePoint::IdleSnapshotFreed,
-    CoveragePoint::RightsOutdated,
+    CoveragePoint::PermissionsOutdated,
     CoveragePoint::EtcdStreamStalled,
     CoveragePoint::CompactedByAge,
 ];
@@ -333,7 +333,7 @@ impl Coverage {
 
     /// Records that the gateway has responded to a call of the etcd method at `path`.
     pub fn record_method(&mut self, path: &str) {
-        self.insert(CoveragePoint::EtcdAnswered);
+        self.insert(CoveragePoint::EtcdClientReplied);
         self.set(FIRST_METHOD + ETCD_METHODS.iter().position(|other| *other == path).expect("the method is served"));
     }
 
@@ -363,9 +363,9 @@ impl Coverage {
             self.insert(CoveragePoint::DefaultSettings);
         }
         if scenario.cluster.has_default_modes() {
-            self.insert(CoveragePoint::ShippedModes);
+            self.insert(CoveragePoint::DefaultModes);
         }
-        limits::covered(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
+        limits::covered_positions(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
     }
 
     /// Adds the goals that `other` has reached.

@@ -14,7 +14,7 @@ const ROUTINE_FIELDS: [&str; 2] = ["cluster_id", "raft_term"];
 
 /// Formats a value as readable text. Fields that are zero, false or empty are left out.
 pub fn summarize(value: &dyn Debug) -> String {
-    let text = Value::read(&mut format!("{value:?}").as_str(), "").text();
+    let text = Value::read(&mut format!("{value:?}").as_str(), "").into_text();
     if text.is_empty() { "(empty)".into() } else { text }
 }
 
@@ -128,23 +128,23 @@ impl Value {
         name.chars().flat_map(spaced).collect::<String>().trim().into()
     }
 
-    fn text(mut self) -> String {
+    fn into_text(mut self) -> String {
         match &*self.name {
             _ if self.is_string => self.name,
-            "" => self.list("; "),
-            "Compare" => self.condition(),
+            "" => self.into_list("; "),
+            "Compare" => self.into_condition(),
             "KeyValue" | "Pair" => {
                 let pair = format!("{}={}", self.take("key").name, self.take("value").name);
-                joined([pair, self.list(", ")], ", ")
+                joined([pair, self.into_list(", ")], ", ")
             }
             name if name.ends_with("Request") => self.command(),
             name if name.ends_with("Response") => {
                 let revision = self.take("header").take("revision");
-                let text = Some(self.list(", ")).filter(|text| !text.is_empty()).unwrap_or("ok".into());
+                let text = Some(self.into_list(", ")).filter(|text| !text.is_empty()).unwrap_or("ok".into());
                 if revision.is_default() { text } else { format!("{text} @ revision {}", revision.name) }
             }
-            name if name.ends_with("Id") || name == "Metadata" => self.list(", "),
-            _ => joined([self.title(), self.list(", ")], " "),
+            name if name.ends_with("Id") || name == "Metadata" => self.into_list(", "),
+            _ => joined([self.title(), self.into_list(", ")], " "),
         }
     }
 
@@ -158,8 +158,8 @@ impl Value {
             "WatchCreateRequest" => format!("watch {}", self.take_keys()),
             "PutRequest" => format!("put {} {}", self.take("key").name, self.take("value").name),
             "TxnRequest" => {
-                let conditions = self.take("compare").list(" and ");
-                transaction(&conditions, &self.take("success").text(), &self.take("failure").text())
+                let conditions = self.take("compare").into_list(" and ");
+                transaction(&conditions, &self.take("success").into_text(), &self.take("failure").into_text())
             }
             _ => self.title(),
         };
@@ -171,11 +171,16 @@ impl Value {
         joined([head].into_iter().chain(options), " ")
     }
 
-    fn condition(mut self) -> String {
+    fn into_condition(mut self) -> String {
         let result = self.take("result").name;
         let signs = [("Equal", "="), ("NotEqual", "!="), ("Less", "<"), ("Greater", ">")];
         let sign = signs.iter().find(|(name, _)| *name == result).map_or(&*result, |(_, sign)| sign);
-        format!("{}({}) {sign} {}", self.take("target").title(), self.take_keys(), self.take("target_union").list(""))
+        format!(
+            "{}({}) {sign} {}",
+            self.take("target").title(),
+            self.take_keys(),
+            self.take("target_union").into_list("")
+        )
     }
 
     fn shown_fields(self) -> impl Iterator<Item = (String, Self)> {
@@ -185,14 +190,14 @@ impl Value {
         self.fields.into_iter().filter(is_shown)
     }
 
-    fn list(self, separator: &str) -> String {
+    fn into_list(self, separator: &str) -> String {
         joined(self.shown_fields().map(|(field, value)| value.labelled(&field.replace('_', " "))), separator)
     }
 
     /// Formats the value after its label. For `true`, the label alone is enough.
     fn labelled(self, label: &str) -> String {
         let is_string = self.is_string;
-        match self.text() {
+        match self.into_text() {
             text if label.is_empty() => text,
             text if !is_string && text == "true" => label.into(),
             text if !is_string && text.contains(' ') => format!("{label} ({text})"),

@@ -14,12 +14,12 @@ use iosdb_core::backup::RESTORE_GAP;
 const LOG_LENGTH_MAX: u64 = 1 << 24;
 
 /// Formats a value for the message of a violation. It is put in backticks, so that `Violation::property` omits it.
-pub fn cited(value: &dyn std::fmt::Debug) -> String {
+pub fn format_for_violation(value: &dyn std::fmt::Debug) -> String {
     format!("`{}`", summarize(value))
 }
 
 /// Formats a point in simulated time as seconds, rounded down to a millisecond.
-pub fn clock(nanos: u64) -> String {
+pub fn format_time(nanos: u64) -> String {
     format!("{}.{:03} s", nanos / 1_000_000_000, nanos / 1_000_000 % 1000)
 }
 

@@ -9,7 +9,7 @@ use iosdb_store::{Compare, Keys, List, Operation, Part, Put, PutLease, Range, Re
 const DATA_CHARS_MAX: usize = 40;
 
 pub fn request_text(request: &[u8]) -> String {
-    operations(List::new(request))
+    format_operations(List::new(request))
 }
 
 /// Formats a reply as the interactive client prints it, but on one line.
@@ -24,34 +24,34 @@ fn format_data(bytes: &[u8]) -> String {
     quoted(&shortened(&bytes.escape_ascii().to_string(), DATA_CHARS_MAX))
 }
 
-fn operations(list: List<'_, Operation<'_>>) -> String {
-    joined(list.into_iter().map_while(|decoded| decoded).map(operation), "; ")
+fn format_operations(list: List<'_, Operation<'_>>) -> String {
+    joined(list.into_iter().map_while(|decoded| decoded).map(format_operation), "; ")
 }
 
-fn option(is_set: bool, text: impl std::fmt::Display) -> String {
+fn format_option(is_set: bool, text: impl std::fmt::Display) -> String {
     if is_set { format!(" --{text}") } else { String::new() }
 }
 
-fn operation(operation: Operation<'_>) -> String {
-    let with_lease = |lease| option(lease != LeaseId::NONE, format!("lease {lease}"));
+fn format_operation(operation: Operation<'_>) -> String {
+    let with_lease = |lease| format_option(lease != LeaseId::NONE, format!("lease {lease}"));
     match operation {
-        Operation::Range(request) => range(request),
+        Operation::Range(request) => format_range(request),
         Operation::Put(Put { key, value, lease, previous }) => {
             let lease = if let PutLease::To(lease) = lease { with_lease(lease) } else { " --lease keep".into() };
             let value = value.map_or("--keep-value".into(), format_data);
-            format!("put {} {value}{lease}{}", format_data(key), option(previous, "previous"))
+            format!("put {} {value}{lease}{}", format_data(key), format_option(previous, "previous"))
         }
         Operation::Delete { keys, limit, previous } => {
-            let limit = option(limit != u32::MAX, format!("limit {limit}"));
-            format!("delete {}{limit}{}", interval(keys, "--"), option(previous, "previous"))
+            let limit = format_option(limit != u32::MAX, format!("limit {limit}"));
+            format!("delete {}{limit}{}", format_key_range(keys, "--"), format_option(previous, "previous"))
         }
         Operation::Increment { key, by } => format!("incr {} {by}", format_data(key)),
         Operation::PutSequential { prefix, value, lease } => {
             format!("put {} {} --sequential{}", format_data(prefix), format_data(value), with_lease(lease))
         }
         Operation::If { compares, then, otherwise } => {
-            let conditions = joined(compares.into_iter().map_while(|decoded| decoded).map(condition), " and ");
-            transaction(&conditions, &operations(then), &operations(otherwise))
+            let conditions = joined(compares.into_iter().map_while(|decoded| decoded).map(format_condition), " and ");
+            transaction(&conditions, &format_operations(then), &format_operations(otherwise))
         }
         Operation::Grant { lease, ttl } => format!("lease grant {}{}", duration(ttl.0), with_lease(lease)),
         Operation::Refresh { leases } => {
@@ -59,30 +59,32 @@ fn operation(operation: Operation<'_>) -> String {
         }
         Operation::Revoke { lease } => format!("lease revoke {lease}"),
         Operation::ShowLease { lease, .. } => format!("lease show {lease}"),
-        Operation::Leases { from } => format!("lease ls{}", option(from != LeaseId::NONE, format!("from {from}"))),
+        Operation::Leases { from } => {
+            format!("lease ls{}", format_option(from != LeaseId::NONE, format!("from {from}")))
+        }
         Operation::Compact { revision } => format!("compact {revision}"),
         other => command(&other),
     }
 }
 
-fn range(Range { keys, at, limit, order, part, modified, created, continuation }: Range<'_>) -> String {
+fn format_range(Range { keys, at, limit, order, part, modified, created, continuation }: Range<'_>) -> String {
     let default_range = Range::new(keys);
     [
-        format!("{} {}", if part == Part::Count { "count" } else { "get" }, interval(keys, "--")),
-        option(at != Revision(0), format!("at {at}")),
-        option(limit != default_range.limit, format!("limit {limit}")),
-        option(part == Part::Keys, "keys-only"),
-        option(order.by != default_range.order.by, format!("sort-by {}", summarize(&order.by))),
-        option(order.descending, "descending"),
-        option(modified != default_range.modified, format!("modified {}..{}", modified.0, modified.1)),
-        option(created != default_range.created, format!("created {}..{}", created.0, created.1)),
-        option(continuation.is_some(), "continue"),
+        format!("{} {}", if part == Part::Count { "count" } else { "get" }, format_key_range(keys, "--")),
+        format_option(at != Revision(0), format!("at {at}")),
+        format_option(limit != default_range.limit, format!("limit {limit}")),
+        format_option(part == Part::Keys, "keys-only"),
+        format_option(order.by != default_range.order.by, format!("sort-by {}", summarize(&order.by))),
+        format_option(order.descending, "descending"),
+        format_option(modified != default_range.modified, format!("modified {}..{}", modified.0, modified.1)),
+        format_option(created != default_range.created, format!("created {}..{}", created.0, created.1)),
+        format_option(continuation.is_some(), "continue"),
     ]
     .concat()
 }
 
 /// Formats a range of keys. `dashes` precedes the keyword `prefix`: it is `--` in a command, and empty in a condition.
-fn interval(keys: Keys<'_>, dashes: &str) -> String {
+fn format_key_range(keys: Keys<'_>, dashes: &str) -> String {
     match keys {
         Keys::One(key) => format_data(key),
         _ if keys == Keys::with_prefix(keys.first(), b"", &mut Vec::new()) => {
@@ -93,7 +95,7 @@ fn interval(keys: Keys<'_>, dashes: &str) -> String {
     }
 }
 
-fn condition(Compare { keys, relation, target }: Compare<'_>) -> String {
+fn format_condition(Compare { keys, relation, target }: Compare<'_>) -> String {
     let (field, operand) = match target {
         Target::Value(value) => ("value", format_data(value)),
         Target::Version(version) => ("version", version.to_string()),
@@ -108,5 +110,5 @@ fn condition(Compare { keys, relation, target }: Compare<'_>) -> String {
         Relation::Less => "<",
         Relation::Greater => ">",
     };
-    format!("{field}({}) {relation} {operand}", interval(keys, ""))
+    format!("{field}({}) {relation} {operand}", format_key_range(keys, ""))
 }

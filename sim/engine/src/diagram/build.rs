@@ -2,7 +2,7 @@
 
 use super::{
     Window,
-    labels::{Label, client_event_label, family, node_event_label},
+    labels::{Label, client_event_label, message_family, node_event_label},
     model::{
         CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Span,
         Verdict, Write, WriteStatus,
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     describe::{duration, with_short_durations, with_short_indexes},
-    explanation::{Course, Overview},
+    explanation::{Overview, RunHistory},
     outcome::{Outcome, expectation_mismatch},
     scenario::{Action, Endpoint, MessageKind, Scenario, faults::Component},
     world::{
@@ -34,16 +34,16 @@ pub struct Builder {
     nodes: u8,
     diagram: Diagram,
     commentary: Commentary,
-    course: Course,
+    run_history: RunHistory,
     /// The part of the run to show. When the page is full, the end of the window is set to that time.
     window: Window,
     /// When each message, mark, write and operation of the run began, shown or not.
-    pub beginnings: Vec<u64>,
+    pub start_times: Vec<u64>,
     /// How many messages of a kind each link has carried. The count is kept for each log index, and the total under
     /// `None`.
     sent: BTreeMap<(Endpoint, Endpoint, MessageKind, Option<Index>), u32>,
     /// The copies in flight of each message. An entry stays, because the fault `echo` delivers old messages again.
-    in_flight: BTreeMap<MessageId, InFlight>,
+    in_flight: BTreeMap<MessageId, InFlightMessage>,
     /// The position of each kind of message in `diagram.kinds`.
     kinds: BTreeMap<MessageKind, usize>,
     views: Vec<View>,
@@ -64,7 +64,7 @@ pub struct Builder {
     slowdowns: BTreeMap<(NodeId, bool), (u64, Length)>,
 }
 
-struct InFlight {
+struct InFlightMessage {
     /// The position of the message in `diagram.messages`.
     position: usize,
     /// How many copies are still in flight.
@@ -133,9 +133,9 @@ impl Builder {
                 cuts: Vec::new(),
             },
             commentary: Commentary::new(scenario),
-            course: Course::new(scenario),
+            run_history: RunHistory::new(scenario),
             window,
-            beginnings: Vec::new(),
+            start_times: Vec::new(),
             sent: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             kinds: BTreeMap::new(),
@@ -155,7 +155,7 @@ impl Builder {
     pub fn on_event(&mut self, now: Time, event: &TraceEvent) {
         let at = now.0;
         self.commentary.on_event(now, event);
-        self.course.on_event(now, event);
+        self.run_history.on_event(now, event);
         match event {
             TraceEvent::Sent { .. }
             | TraceEvent::Duplicated { .. }
@@ -176,9 +176,9 @@ impl Builder {
             TraceEvent::Paused { endpoint } => drop(self.paused_since.entry(self.lane(*endpoint)).or_insert(at)),
             TraceEvent::Resumed { endpoint } => self.end_pause(at, self.lane(*endpoint)),
             TraceEvent::NodeEvent { node, node_event } => self.on_node_event(at, *node, node_event),
-            TraceEvent::ClientEvent { client, node_event } => {
+            TraceEvent::ClientEvent { client, client_event } => {
                 let lane = self.nodes + client;
-                if let Some(label) = client_event_label(node_event) {
+                if let Some(label) = client_event_label(client_event) {
                     self.add_label(at, Some(lane), label);
                 }
             }
@@ -192,8 +192,12 @@ impl Builder {
             outcome.violation.as_ref().map_or(outcome.end_time, |violation| violation.time.max(outcome.end_time)).0;
         for message in std::mem::take(&mut self.in_flight).into_values() {
             let ends = &mut self.diagram.messages[message.position].ends;
-            let flying =
-                CopyEnd { at: end, how: CopyOutcome::Flying, held: message.held_since.first().copied(), why: None };
+            let flying = CopyEnd {
+                at: end,
+                outcome: CopyOutcome::Flying,
+                held: message.held_since.first().copied(),
+                reason: None,
+            };
             ends.resize(ends.len() + usize::from(message.copies), flying);
         }
         for node in 0..self.nodes {
@@ -211,8 +215,12 @@ impl Builder {
             }
         }
         self.close_cuts(end, |_| true);
-        self.diagram.writes.iter_mut().filter(|write| write.how == WriteStatus::Open).for_each(|write| write.to = end);
-        self.diagram.operations.iter_mut().filter(|op| op.how == OperationStatus::Open).for_each(|op| op.to = end);
+        self.diagram
+            .writes
+            .iter_mut()
+            .filter(|write| write.status == WriteStatus::Open)
+            .for_each(|write| write.to = end);
+        self.diagram.operations.iter_mut().filter(|op| op.status == OperationStatus::Open).for_each(|op| op.to = end);
         self.diagram.ended = end;
         self.diagram.shown = (self.window.from.min(end), self.window.to.min(end));
         self.diagram.verdict = verdict(scenario, outcome);
@@ -220,14 +228,14 @@ impl Builder {
         self.diagram.spans.sort_by_key(|span| (span.from, span.lane, span.to));
         self.diagram.lines = self.commentary.lines(&self.diagram.scenario, outcome);
         self.diagram.story = self.commentary.explanation();
-        self.diagram.overview = self.course.overview(0..u64::MAX, end);
+        self.diagram.overview = self.run_history.overview(0..u64::MAX, end);
         self.diagram
     }
 
     /// Records that an event begins at `at`, and returns whether the page shows it. Events that are not shown are never
     /// stored, because a run can have millions.
-    fn admit(&mut self, at: u64) -> bool {
-        self.beginnings.push(at);
+    fn record_and_check_shown(&mut self, at: u64) -> bool {
+        self.start_times.push(at);
         let is_full = self.diagram.size() >= self.window.events_max;
         if is_full {
             self.window.to = self.window.to.min(at);
@@ -270,7 +278,7 @@ impl Builder {
                 let position = self.diagram.messages.len();
                 let kinds = &mut self.diagram.kinds;
                 let kind = *self.kinds.entry(fields.kind).or_insert_with(|| {
-                    kinds.push(Kind { name: fields.kind.to_string(), family: family(fields.kind) });
+                    kinds.push(Kind { name: fields.kind.to_string(), family: message_family(fields.kind) });
                     kinds.len() - 1
                 });
                 let mut count = |index| {
@@ -278,7 +286,7 @@ impl Builder {
                 };
                 let nth_of_kind = count(None);
                 let nth = fields.index.map_or(nth_of_kind, |index| count(Some(index)));
-                if !self.admit(at) {
+                if !self.record_and_check_shown(at) {
                     return;
                 }
                 let message = Message {
@@ -293,7 +301,7 @@ impl Builder {
                     ends: Vec::new(),
                 };
                 self.diagram.messages.push(message);
-                self.in_flight.insert(*message_id, InFlight { position, copies: 1, held_since: Vec::new() });
+                self.in_flight.insert(*message_id, InFlightMessage { position, copies: 1, held_since: Vec::new() });
             }
             TraceEvent::Duplicated { message_id, copies } => {
                 if let Some(message) = self.in_flight.get_mut(message_id) {
@@ -306,7 +314,7 @@ impl Builder {
                 }
             }
             TraceEvent::Delivered { message_id } => self.end_copy(*message_id, at, CopyOutcome::Taken, None),
-            TraceEvent::Lost { message_id, why: reason } => {
+            TraceEvent::Lost { message_id, reason } => {
                 self.end_copy(*message_id, at, CopyOutcome::Lost, Some(reason.to_string()))
             }
             other => unreachable!("{other:?} is not a message event"),
@@ -317,14 +325,14 @@ impl Builder {
     fn end_copy(&mut self, id: MessageId, at: u64, outcome: CopyOutcome, reason: Option<String>) {
         let Some(message) = self.in_flight.get_mut(&id) else { return };
         let held = if message.held_since.is_empty() { None } else { Some(message.held_since.remove(0)) };
-        self.diagram.messages[message.position].ends.push(CopyEnd { at, how: outcome, held, why: reason });
+        self.diagram.messages[message.position].ends.push(CopyEnd { at, outcome, held, reason });
         message.copies = message.copies.saturating_sub(1);
     }
 
     fn on_disk_event(&mut self, at: u64, event: &TraceEvent) {
         let (key, status) = match event {
             TraceEvent::DiskSubmitted { node, incarnation, op, file, work, facts } => {
-                if !self.admit(at) {
+                if !self.record_and_check_shown(at) {
                     return;
                 }
                 let mut text = format!("{work} {file}");
@@ -336,7 +344,7 @@ impl Builder {
                 self.writes.insert((*node, *incarnation, *op), self.diagram.writes.len());
                 let lane = node.0;
                 let text = truncated(&with_short_indexes(&text));
-                self.diagram.writes.push(Write { lane, from: at, to: at, how: WriteStatus::Open, text, index });
+                self.diagram.writes.push(Write { lane, from: at, to: at, status: WriteStatus::Open, text, index });
                 return;
             }
             TraceEvent::Synced { node, incarnation, op } => ((*node, *incarnation, *op), WriteStatus::Durable),
@@ -346,14 +354,14 @@ impl Builder {
         if let Some(position) = self.writes.remove(&key) {
             let write = &mut self.diagram.writes[position];
             write.to = at;
-            write.how = status;
+            write.status = status;
         }
     }
 
     fn on_operation_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
             TraceEvent::OperationBegan { client, number, request, .. } => {
-                if !self.admit(at) {
+                if !self.record_and_check_shown(at) {
                     return;
                 }
                 self.operations.insert((*client, *number), self.diagram.operations.len());
@@ -362,17 +370,17 @@ impl Builder {
                     number: *number,
                     from: at,
                     to: at,
-                    asked: truncated(request),
-                    answer: "the run ended first".to_string(),
-                    how: OperationStatus::Open,
+                    request: truncated(request),
+                    reply: "the run ended first".to_string(),
+                    status: OperationStatus::Open,
                 });
             }
-            TraceEvent::OperationEnded { client, number, outcome, why: reason } => {
+            TraceEvent::OperationEnded { client, number, outcome, reason } => {
                 let Some(position) = self.operations.remove(&(*client, *number)) else { return };
                 let operation = &mut self.diagram.operations[position];
                 operation.to = at;
-                operation.answer = truncated(&Reply(outcome, reason.as_deref()).to_string());
-                operation.how = match outcome {
+                operation.reply = truncated(&Reply(outcome, reason.as_deref()).to_string());
+                operation.status = match outcome {
                     CommandReply::Done { .. } => OperationStatus::Done,
                     CommandReply::NotDone => OperationStatus::Refused,
                     CommandReply::Unknown => OperationStatus::Unknown,
@@ -402,7 +410,7 @@ impl Builder {
             if key.0 == node {
                 let write = &mut self.diagram.writes[position];
                 write.to = at;
-                write.how = WriteStatus::UnsyncedWrite;
+                write.status = WriteStatus::UnsyncedWrite;
             } else {
                 self.writes.insert(key, position);
             }
@@ -537,7 +545,7 @@ impl Builder {
                 self.end_pause(at, self.nodes + client);
                 self.add_mark(at, Some(self.nodes + client), "crashes", 1, event.to_string());
             }
-            TraceEvent::LockRequest { client, label, .. } => {
+            TraceEvent::ClientActivity { client, label, .. } => {
                 self.add_mark(at, Some(self.nodes + client), label, 2, event.to_string());
             }
             TraceEvent::Disconnected { client } => {
@@ -546,7 +554,7 @@ impl Builder {
             TraceEvent::Connected { client, .. } | TraceEvent::ConnectionBroken { client, .. } => {
                 self.add_mark(at, Some(self.nodes + client), "link", 3, event.to_string());
             }
-            TraceEvent::Link { node, .. } => self.add_mark(at, Some(node.0), "link", 3, event.to_string()),
+            TraceEvent::LinkChanged { node, .. } => self.add_mark(at, Some(node.0), "link", 3, event.to_string()),
             _ => {}
         }
     }
@@ -587,18 +595,18 @@ impl Builder {
     }
 
     fn add_label(&mut self, at: u64, lane: Option<u8>, label: Label) {
-        if !self.admit(at) {
+        if !self.record_and_check_shown(at) {
             return;
         }
         let Label { name, rank, text, index, view } = label;
         let view = view.map(|view| self.view_position(view));
         let text = truncated(&with_short_indexes(text.trim()));
         let index = index.map(|index| index.0);
-        self.diagram.marks.push(Mark { lane, at, what: name, rank, text, index, view });
+        self.diagram.marks.push(Mark { lane, at, name, rank, text, index, view });
     }
 
     fn add_span(&mut self, lane: u8, state: LaneState, (from, to): (u64, u64), text: String, view: Option<usize>) {
-        self.diagram.spans.push(Span { lane, what: state, from, to, text, view });
+        self.diagram.spans.push(Span { lane, state, from, to, text, view });
     }
 }
 

@@ -76,7 +76,7 @@ pub fn client_event_label(event: &ClientEvent) -> Option<Label> {
 }
 
 /// The family that a message kind belongs to, which determines the colour of such messages.
-pub fn family(kind: MessageKind) -> &'static str {
+pub fn message_family(kind: MessageKind) -> &'static str {
     match kind {
         MessageKind::PreVote
         | MessageKind::PreVoteReply

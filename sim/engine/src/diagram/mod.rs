@@ -18,7 +18,7 @@ mod tests;
 mod text;
 
 use crate::{
-    describe::clock,
+    describe::format_time,
     explanation::is_short,
     outcome::Outcome,
     scenario::Scenario,
@@ -60,21 +60,21 @@ impl Default for Window {
 pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, window: Window) -> (Diagram, Outcome) {
     let mut run = |window| {
         let builder = Builder::new(name, text, scenario, window);
-        world.with_timeline(|world| world.listen(scenario, builder, Builder::on_event))
+        world.with_timeline(|world| world.run_with_listener(scenario, builder, Builder::on_event))
     };
     let ((mut builder, mut outcome), mut timeline) = run(window);
-    let total = builder.beginnings.len();
+    let total = builder.start_times.len();
     // A failing run with too many events is run again with a later window, so that the page shows the events that lead
     // up to the violation.
     let last_omitted_at =
-        builder.beginnings.iter().rev().filter(|at| **at <= window.to).nth(window.events_max).copied();
+        builder.start_times.iter().rev().filter(|at| **at <= window.to).nth(window.events_max).copied();
     if let Some(at) = last_omitted_at.filter(|_| outcome.violation.is_some() && window.from == 0) {
         ((builder, outcome), timeline) = run(Window { from: at + 1, ..window });
     }
     let mut diagram = Diagram { timeline, ..builder.finish(scenario, &outcome) };
     for write in &mut diagram.writes {
-        if write.how == WriteStatus::Durable && diagram.timeline.false_syncs.contains(&(write.lane, write.to)) {
-            write.how = WriteStatus::Cached;
+        if write.status == WriteStatus::Durable && diagram.timeline.false_syncs.contains(&(write.lane, write.to)) {
+            write.status = WriteStatus::Cached;
         }
     }
     let is_long = total > window.events_max || diagram.verdict.ok && !is_short(scenario, &diagram.story);
@@ -99,9 +99,9 @@ fn trim_to_shown(diagram: &mut Diagram, window: Window, total: usize) {
         diagram.left_out = Some(format!(
             "Arrows cover {} to {} of {}; {omitted} of {total} events are left out: {reason}. \
              `sim diagram` has --from, --to and --most.",
-            clock(from),
-            clock(to),
-            clock(diagram.ended)
+            format_time(from),
+            format_time(to),
+            format_time(diagram.ended)
         ));
     }
 }

@@ -127,13 +127,15 @@ pub struct Message {
 pub struct CopyEnd {
     /// The time at which the copy arrived or was lost; the end of the run if it was still in flight.
     pub at: u64,
-    pub how: CopyOutcome,
+    #[serde(rename = "how")]
+    pub outcome: CopyOutcome,
     /// The time at which the copy began to wait, because its receiver was paused or its link was clogged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held: Option<u64>,
     /// The reason for a loss.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub why: Option<String>,
+    #[serde(rename = "why")]
+    pub reason: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -150,7 +152,8 @@ pub enum CopyOutcome {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Span {
     pub lane: u8,
-    pub what: LaneState,
+    #[serde(rename = "what")]
+    pub state: LaneState,
     pub from: u64,
     pub to: u64,
     pub text: String,
@@ -183,7 +186,8 @@ pub struct Mark {
     pub lane: Option<u8>,
     pub at: u64,
     /// A label of one or a few words.
-    pub what: &'static str,
+    #[serde(rename = "what")]
+    pub name: &'static str,
     /// The importance of the event: 1 if it changes the course of the run, 2 if it shows progress, 3 if it is a detail.
     pub rank: u8,
     pub text: String,
@@ -203,7 +207,8 @@ pub struct Write {
     pub from: u64,
     /// The time at which the write ended.
     pub to: u64,
-    pub how: WriteStatus,
+    #[serde(rename = "how")]
+    pub status: WriteStatus,
     /// The kind of disk operation, its file, and the [facts](iosdb_core::journal::Fact) that it makes durable.
     pub text: String,
     /// The first log index that the write refers to.
@@ -234,9 +239,12 @@ pub struct Operation {
     pub from: u64,
     /// The time at which the operation ended; the end of the run if it was still pending.
     pub to: u64,
-    pub asked: String,
-    pub answer: String,
-    pub how: OperationStatus,
+    #[serde(rename = "asked")]
+    pub request: String,
+    #[serde(rename = "answer")]
+    pub reply: String,
+    #[serde(rename = "how")]
+    pub status: OperationStatus,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -292,17 +300,17 @@ pub struct Counts {
 impl Diagram {
     pub fn counts(&self) -> Counts {
         let ends = || self.messages.iter().flat_map(|message| &message.ends);
-        let spans = |state: LaneState| self.spans.iter().filter(|span| span.what == state).count();
+        let spans = |state: LaneState| self.spans.iter().filter(|span| span.state == state).count();
         Counts {
             lanes: self.lanes.len(),
             arrows: ends().count(),
-            crosses: ends().filter(|end| end.how == CopyOutcome::Lost).count(),
+            crosses: ends().filter(|end| end.outcome == CopyOutcome::Lost).count(),
             downs: spans(LaneState::Down),
             pauses: spans(LaneState::Paused),
             leaders: spans(LaneState::Leads),
             cuts: self.cuts.len(),
             writes: self.writes.len(),
-            durable: self.writes.iter().filter(|write| write.how == WriteStatus::Durable).count(),
+            durable: self.writes.iter().filter(|write| write.status == WriteStatus::Durable).count(),
             marks: self.marks.len(),
             operations: self.operations.len(),
             violations: usize::from(self.verdict.time.is_some()),

@@ -5,7 +5,7 @@ use super::{
     *,
 };
 use crate::{
-    generator::{Profile, tests::runnable},
+    generator::{Profile, tests::runnable_scenario},
     world::trace_event::TraceEvent,
 };
 
@@ -43,8 +43,8 @@ fn every_message_is_delivered_lost_or_in_flight_in_many_seeds() {
 
 fn check_messages(profile: Profile, seeds: u64) {
     for seed in 0..seeds {
-        let scenario = runnable(profile, seed);
-        let (counts, outcome) = World::default().listen(&scenario, [0; 3], |counts, _, event| match event {
+        let scenario = runnable_scenario(profile, seed);
+        let (counts, outcome) = World::default().run_with_listener(&scenario, [0; 3], |counts, _, event| match event {
             TraceEvent::Sent { .. } => counts[0] += 1,
             TraceEvent::Delivered { .. } => counts[1] += 1,
             TraceEvent::Lost { .. } => counts[2] += 1,
@@ -54,7 +54,7 @@ fn check_messages(profile: Profile, seeds: u64) {
             diagram(&mut World::default(), "", "", &scenario, Window { events_max: usize::MAX, ..Window::default() });
         assert_eq!(outcome, drawn_outcome, "seed {seed}: drawing does not affect the run");
         let ends = |copy_outcome| {
-            diagram.messages.iter().flat_map(|message| &message.ends).filter(|end| end.how == copy_outcome).count()
+            diagram.messages.iter().flat_map(|message| &message.ends).filter(|end| end.outcome == copy_outcome).count()
         };
         assert_eq!([diagram.messages.len(), ends(CopyOutcome::Taken), ends(CopyOutcome::Lost)], counts, "seed {seed}");
         for message in &diagram.messages {
@@ -82,9 +82,9 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
     for span in &diagram.spans {
         assert!(span.from <= span.to && span.to <= diagram.ended, "{span:?}");
         let must_not_overlap = |other: &&model::Span| {
-            span.what == LaneState::Down
-                && other.what != LaneState::Down
-                && other.what != LaneState::Slow
+            span.state == LaneState::Down
+                && other.state != LaneState::Down
+                && other.state != LaneState::Slow
                 && other.lane == span.lane
         };
         for other in diagram.spans.iter().filter(must_not_overlap) {
@@ -132,7 +132,7 @@ fn a_violation_is_shown_with_its_time() {
 fn values_are_escaped_in_html() {
     let diagram = diagram_of(SCENARIO_WITH_MARKUP, Window::default());
     let page = html(&diagram);
-    assert!(diagram.operations.iter().any(|operation| operation.asked.contains("</script><!--")));
+    assert!(diagram.operations.iter().any(|operation| operation.request.contains("</script><!--")));
     assert_eq!((page.matches("</script").count(), page.matches("<!--").count()), (2, 0));
     let (_, rest) = page.split_once("id=\"data\">").expect("the page has data");
     let (json, _) = rest.split_once("</script>").expect("the data element is closed");

@@ -4,7 +4,7 @@ use super::model::ScenarioLine;
 use crate::{
     explanation::{Narrator, Sentence},
     outcome::Outcome,
-    scenario::{Scenario, parse::with_line_numbers},
+    scenario::{Scenario, parse::parse_with_line_numbers},
     world::trace_event::TraceEvent,
 };
 use iosdb_core::Time;
@@ -29,19 +29,19 @@ impl Commentary {
 
     /// For each line of the plan and each override in `text`: when it was performed, or why it had no effect.
     pub fn lines(&self, text: &str, outcome: &Outcome) -> Vec<ScenarioLine> {
-        let (_, plan, overrides) = with_line_numbers(text).unwrap_or_default();
+        let parsed = parse_with_line_numbers(text).unwrap_or_default();
         let mut lines = Vec::new();
-        for (number, (position, fired)) in plan.into_iter().zip(outcome.fired.iter().enumerate()) {
+        for (number, (position, fired)) in parsed.plan_line_numbers.into_iter().zip(outcome.fired.iter().enumerate()) {
             let reason = outcome.skipped.get(&position).copied().unwrap_or("the run ends before its turn");
             lines.push(ScenarioLine { number, at: self.times[position], no_effect: (!fired).then_some(reason) });
         }
-        for (number, is_used) in overrides.into_iter().zip(&outcome.overrides_used) {
+        for (number, is_used) in parsed.override_line_numbers.into_iter().zip(&outcome.overrides_used) {
             lines.push(ScenarioLine { number, at: None, no_effect: (!is_used).then_some("nothing matches it") });
         }
         lines
     }
 
     pub fn explanation(self) -> Vec<Sentence> {
-        self.narrator.end()
+        self.narrator.into_sentences()
     }
 }

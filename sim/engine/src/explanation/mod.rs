@@ -5,21 +5,21 @@
 //! heartbeats, syncs and single acceptances. The time between two notable events is only summarized; see [`narrator`].
 //! A long run that passes gets only an [`overview`], unless the user requests a specific period.
 
-mod course;
+mod run_history;
 mod narrator;
 mod overview;
 
 use crate::{
-    describe::{clock, with_short_indexes},
+    describe::{format_time, with_short_indexes},
     guard::run_catching_panics,
     outcome::{Outcome, first_ineffective_line},
     scenario::Scenario,
     shrink::Candidate,
     world::World,
 };
-pub(crate) use course::Course;
 pub(crate) use narrator::{Narrator, Sentence};
 pub(crate) use overview::Overview;
+pub(crate) use run_history::RunHistory;
 use std::ops::Range;
 
 /// A scenario is tested line by line only if it has at most this many removable lines. A longer scenario must be shrunk
@@ -52,19 +52,20 @@ pub struct Explanation {
 pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Option<Range<u64>>) -> Explanation {
     let is_whole = period.is_none();
     let part = period.unwrap_or(0..u64::MAX);
-    let listeners = (Narrator::new(scenario, part.clone()), Course::new(scenario));
-    let ((narrator, course), outcome) = world.listen(scenario, listeners, |(narrator, course), time, event| {
-        narrator.on_event(time, event);
-        course.on_event(time, event);
-    });
-    let overview = course.overview(part, outcome.end_time.0);
+    let listeners = (Narrator::new(scenario, part.clone()), RunHistory::new(scenario));
+    let ((narrator, run_history), outcome) =
+        world.run_with_listener(scenario, listeners, |(narrator, run_history), time, event| {
+            narrator.on_event(time, event);
+            run_history.on_event(time, event);
+        });
+    let overview = run_history.overview(part, outcome.end_time.0);
     let violation = outcome.violation.as_ref().filter(|_| is_whole);
     let last_steps = violation.map(|violation| narrator.last_steps(&violation.text)).unwrap_or_default();
-    let sentences = narrator.end();
+    let sentences = narrator.into_sentences();
     let is_short = is_short(scenario, &sentences);
     let mut text = header(name, scenario);
     if violation.is_some() {
-        text += &necessary_lines(world, scenario, &outcome);
+        text += &describe_necessary_lines(world, scenario, &outcome);
     }
     if violation.is_none() || !is_short {
         text += &overview.text();
@@ -111,7 +112,7 @@ fn header(name: &str, scenario: &Scenario) -> String {
 }
 
 /// Describes the violation, and lists the scenario lines that it depends on. Empty if nothing was violated.
-fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String {
+fn describe_necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String {
     let Some(violation) = &outcome.violation else { return String::new() };
     let mut text = format!("\nWhat went wrong\n  {}\n\nWhat mattered\n", with_short_indexes(&violation.to_string()));
     let candidate = Candidate::of(scenario);
@@ -153,7 +154,11 @@ fn verdict(outcome: &Outcome) -> String {
 
 fn lines(sentences: &[Sentence]) -> String {
     let line = |sentence: &Sentence| {
-        format!("{:>12}  {}\n", if sentence.is_summary { String::new() } else { clock(sentence.at) }, sentence.text)
+        format!(
+            "{:>12}  {}\n",
+            if sentence.is_summary { String::new() } else { format_time(sentence.at) },
+            sentence.text
+        )
     };
     sentences.iter().map(line).collect()
 }

@@ -95,7 +95,7 @@ struct Summary {
     cut_off: u64,
     corrupted: u64,
     overflowed: u64,
-    stuck: u64,
+    clogged: u64,
     echoed: u64,
     snapshots: u64,
     pre_votes: u64,
@@ -138,7 +138,7 @@ impl Narrator {
             self.sentences.clear();
         }
         if !self.is_handwritten && !matches!(event, TraceEvent::Violated(_)) {
-            self.remember(time, event);
+            self.record_recent_event(time, event);
         }
         if let TraceEvent::Started { node, incarnation: 1 } = event {
             if self.started_members.is_empty() {
@@ -147,13 +147,13 @@ impl Narrator {
             self.started_members.push(*node);
             return;
         }
-        if let Some(sentence) = self.sentence(time, event) {
+        if let Some(sentence) = self.sentence_for(time, event) {
             self.write_summary();
             self.write_sentence(time, &sentence);
         }
     }
 
-    fn remember(&mut self, time: Time, event: &TraceEvent) {
+    fn record_recent_event(&mut self, time: Time, event: &TraceEvent) {
         if self.recent_events.len() >= RECENT_EVENTS_MAX {
             self.recent_events.pop_front();
         }
@@ -171,7 +171,7 @@ impl Narrator {
         let is_relevant = |(_, text): &&(Time, String)| {
             involved_members.is_empty() || members_in(text).iter().any(|name| involved_members.contains(name))
         };
-        let index = index_in(violation).map(with_short_indexes);
+        let index = mentioned_index(violation).map(with_short_indexes);
         let mentions_index = |(_, text): &&(Time, String)| text.split(' ').any(|token| Some(token) == index.as_deref());
         let mut last_events: Vec<&(Time, String)> =
             recent.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_EVENTS_MAX).collect();
@@ -183,7 +183,7 @@ impl Narrator {
         last_events.into_iter().rev().map(sentence).collect()
     }
 
-    pub(crate) fn end(mut self) -> Vec<Sentence> {
+    pub(crate) fn into_sentences(mut self) -> Vec<Sentence> {
         self.write_summary();
         if self.has_period_begun { self.sentences } else { Vec::new() }
     }
@@ -223,7 +223,7 @@ impl Narrator {
     }
 
     /// The sentence for an event. `None` if the event is ignored, or is only counted for the next summary.
-    fn sentence(&mut self, time: Time, event: &TraceEvent) -> Option<String> {
+    fn sentence_for(&mut self, time: Time, event: &TraceEvent) -> Option<String> {
         match event {
             TraceEvent::NodeEvent { node, node_event } => {
                 self.describe_node_event(*node, node_event).map(|text| with_short_indexes(&text))
@@ -234,7 +234,7 @@ impl Narrator {
                 self.last_chosen_view = Some(*view);
                 None
             }
-            TraceEvent::Lost { why: reason, .. } => {
+            TraceEvent::Lost { reason, .. } => {
                 match reason {
                     Loss::Dropped => self.summary.dropped += 1,
                     Loss::CutOff => self.summary.cut_off += 1,
@@ -269,13 +269,13 @@ impl Narrator {
                 describe_fault(event)
             }
             TraceEvent::HeldByClog { .. } => {
-                self.summary.stuck += 1;
+                self.summary.clogged += 1;
                 None
             }
             TraceEvent::OperationBegan { .. }
             | TraceEvent::OperationEnded { .. }
             | TraceEvent::ClientEvent { .. }
-            | TraceEvent::LockRequest { .. }
+            | TraceEvent::ClientActivity { .. }
             | TraceEvent::ClientCrashed { .. } => self.describe_client_event(time, event),
             TraceEvent::Fault { text, .. } if text.label == "echo" && !self.is_handwritten => {
                 self.summary.echoed += 1;
@@ -295,7 +295,7 @@ impl Narrator {
             NodeEvent::Leading { view, .. } => {
                 format!("{node} has the promises of a phase 1 quorum and leads view {view}.")
             }
-            NodeEvent::SteppedDown { view, why: reason } => {
+            NodeEvent::SteppedDown { view, reason } => {
                 format!("{node} gives up view {view}: {}.", step_down_reason(*reason))
             }
             NodeEvent::Entered { epoch, first } => {
@@ -348,7 +348,7 @@ impl Narrator {
                     return Some(format!("+ c{client} asks: {} (c{client}.{number}).", shortened(request)));
                 }
             }
-            TraceEvent::OperationEnded { client, number, outcome, why: reason } => {
+            TraceEvent::OperationEnded { client, number, outcome, reason } => {
                 if self.described_operations.remove(&(*client, *number)) {
                     let responder = self.responders.get(client).filter(|_| matches!(outcome, Outcome::Done { .. }));
                     let from = responder.map(|node| format!(", from {node}")).unwrap_or_default();
@@ -363,10 +363,10 @@ impl Narrator {
                     "c{client}'s process dies with all pending operations, and a new one replaces it."
                 ));
             }
-            TraceEvent::LockRequest { client, text, .. } if self.is_detailed => {
+            TraceEvent::ClientActivity { client, text, .. } if self.is_detailed => {
                 return Some(format!("c{client} {text}."));
             }
-            TraceEvent::ClientEvent { node_event: ClientEvent::Retried { .. }, .. } => self.summary.retries += 1,
+            TraceEvent::ClientEvent { client_event: ClientEvent::Retried { .. }, .. } => self.summary.retries += 1,
             _ => {}
         }
         None
@@ -415,7 +415,7 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::PrioritiesChanged { delays } => return priority_delays(delays),
         TraceEvent::CutEnded { block: None } => "Every cut is over.".to_string(),
         TraceEvent::Fault { text, .. } => with_short_durations(&with_short_indexes(&text.explanation)),
-        TraceEvent::StartRejected { node, why: reason } => format!("{node} refuses to start: {reason}."),
+        TraceEvent::StartRejected { node, reason } => format!("{node} refuses to start: {reason}."),
         TraceEvent::Slowed { node, component, delay: Nanos::ZERO } => {
             format!("The slowdown of {node}'s {} ends.", component.word())
         }
@@ -425,7 +425,7 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::Healed { nodes } => {
             format!("The scenario is over. To check that the cluster recovers, the simulator heals {nodes}.")
         }
-        TraceEvent::NoEffect { why: reason, .. } => format!("That line has NO EFFECT: {reason}."),
+        TraceEvent::NoEffect { reason, .. } => format!("That line has NO EFFECT: {reason}."),
         TraceEvent::Remark(text) => text.clone(),
         _ => return None,
     })
@@ -446,7 +446,7 @@ pub(super) fn step_down_reason(reason: StepDown) -> &'static str {
 }
 
 /// The log index that a violation mentions after "at" or "index".
-fn index_in(violation: &str) -> Option<&str> {
+fn mentioned_index(violation: &str) -> Option<&str> {
     let mut words = violation.split([' ', ';', ',']);
     words.by_ref().find(|word| *word == "at" || *word == "index")?;
     words.next().filter(|word| word.bytes().all(|byte| byte.is_ascii_digit()))
@@ -542,7 +542,7 @@ impl Summary {
             (self.cut_off, "message cut off", "messages cut off"),
             (self.corrupted, "message damaged", "messages damaged"),
             (self.overflowed, "message lost on a full link", "messages lost on full links"),
-            (self.stuck, "message stuck on a clogged link", "messages stuck on clogged links"),
+            (self.clogged, "message stuck on a clogged link", "messages stuck on clogged links"),
             (self.echoed, "old message delivered again", "old messages delivered again"),
         ] {
             if number > 0 {

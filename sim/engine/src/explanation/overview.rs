@@ -6,9 +6,9 @@
 
 use super::{
     count_with_noun,
-    course::{Course, Ending, Incident, OperationEnd},
+    run_history::{Incident, OperationEnd, OperationResult, RunHistory},
 };
-use crate::describe::{clock, duration, shortened};
+use crate::describe::{duration, format_time, shortened};
 use serde::Serialize;
 use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
 
@@ -49,7 +49,7 @@ pub struct Period {
     pub unlisted: String,
 }
 
-impl Course {
+impl RunHistory {
     /// The overview of the time range `part` of a run that has ended at `end`.
     pub(crate) fn overview(mut self, part: Range<u64>, end: u64) -> Overview {
         self.abandon_operations(end, |_| true);
@@ -66,7 +66,7 @@ impl Course {
         let outages = self.outages(&part);
         self.add_losses(&outages);
         let mut longest = outages.clone();
-        longest.sort_by_key(|outage| Reverse(length(outage)));
+        longest.sort_by_key(|outage| Reverse(duration_of(outage)));
         for outage in longest.iter().take(OUTAGES_MAX) {
             // Incidents shortly before a long outage get more weight, because they are its likely causes. An idle
             // cluster takes an election timeout or two to notice a fault.
@@ -87,11 +87,12 @@ impl Course {
         let mut bounds: Vec<u64> = bounds.collect();
         bounds.sort_unstable();
         bounds.dedup();
-        let mut periods: Vec<Period> = bounds.windows(2).map(|pair| self.period(pair[0]..pair[1], &outages)).collect();
+        let mut periods: Vec<Period> =
+            bounds.windows(2).map(|pair| self.summarize_period(pair[0]..pair[1], &outages)).collect();
         fit_incidents(&mut periods);
-        let step = length(&part) / STEPS + 1;
+        let step = duration_of(&part) / STEPS + 1;
         let mut ends = BTreeMap::<u64, [u64; 3]>::new();
-        self.ends_in(&part)
+        self.operations_ended_in(&part)
             .for_each(|operation| ends.entry(operation.at / step * step).or_default()[operation.ending as usize] += 1);
         let totals = self.totals(&part, &longest);
         Overview { totals, periods, outages, incidents: self.incidents, ends: ends.into_iter().collect() }
@@ -101,7 +102,7 @@ impl Course {
     /// may be the only cause of an outage.
     fn add_losses(&mut self, outages: &[Range<u64>]) {
         for outage in outages {
-            let losses: Vec<u64> = self.losses.iter().copied().filter(|at| outage.contains(at)).collect();
+            let losses: Vec<u64> = self.message_loss_times.iter().copied().filter(|at| outage.contains(at)).collect();
             let Some(&at) = losses.first() else { continue };
             let text = format!(
                 "until service resumes, the network drops or damages {}",
@@ -112,7 +113,7 @@ impl Course {
         self.incidents.sort_by_key(|incident| incident.at);
     }
 
-    fn ends_in(&self, time: &Range<u64>) -> impl Iterator<Item = &OperationEnd> {
+    fn operations_ended_in(&self, time: &Range<u64>) -> impl Iterator<Item = &OperationEnd> {
         self.ends.iter().filter(|end| time.contains(&end.at))
     }
 
@@ -136,7 +137,7 @@ impl Course {
             let later = &self.ends[self.ends.partition_point(|end| end.at < last.end)..];
             let mut between = later.iter().take_while(|end| end.at < next.start);
             let served_nothing = next.start < last.end + self.election_timeout
-                && !between.any(|end| end.ending == Ending::Replied && end.waited > 0);
+                && !between.any(|end| end.ending == OperationResult::Replied && end.waited > 0);
             let is_same_outage =
                 last.start > 0 && (served_nothing || next.start < last.end + self.election_timeout / 10);
             if is_same_outage {
@@ -147,13 +148,13 @@ impl Course {
         outages
     }
 
-    fn period(&self, time: Range<u64>, outages: &[Range<u64>]) -> Period {
+    fn summarize_period(&self, time: Range<u64>, outages: &[Range<u64>]) -> Period {
         let is_outage = outages.contains(&time);
         let mut ends = [0; 3];
         let mut waited = 0;
-        for end in self.ends_in(&time) {
+        for end in self.operations_ended_in(&time) {
             ends[end.ending as usize] += 1;
-            if end.ending == Ending::Replied {
+            if end.ending == OperationResult::Replied {
                 waited = waited.max(end.waited);
             }
         }
@@ -171,17 +172,17 @@ impl Course {
     }
 
     fn describe_outage(&self, time: &Range<u64>) -> String {
-        let vacant: u64 = self.leaderless_periods(time).map(|vacancy| length(&vacancy)).sum();
-        let state = match vacant * 10 / length(time) {
+        let vacant: u64 = self.leaderless_periods(time).map(|vacancy| duration_of(&vacancy)).sum();
+        let state = match vacant * 10 / duration_of(time) {
             0 => format!("{}, clients wait", self.describe_leaders(time)),
             1..8 => format!("no leader for {} of it", duration(vacant)),
             _ => "no leader".into(),
         };
-        format!("{} of {}: {state}", if time.start == 0 { "start" } else { "OUTAGE" }, duration(length(time)))
+        format!("{} of {}: {state}", if time.start == 0 { "start" } else { "OUTAGE" }, duration(duration_of(time)))
     }
 
     fn describe_service(&self, time: &Range<u64>, outages: &[Range<u64>]) -> String {
-        let short: Vec<u64> = outages.iter().filter(|outage| time.contains(&outage.start)).map(length).collect();
+        let short: Vec<u64> = outages.iter().filter(|outage| time.contains(&outage.start)).map(duration_of).collect();
         let leaders = self.describe_leaders(time);
         match short.len() as u64 {
             0 => leaders,
@@ -207,23 +208,24 @@ impl Course {
         let elections = self.leaders.iter().filter(|(at, leader)| leader.is_some() && part.contains(at));
         let mut first = format!(
             "In {}: {} won, {}",
-            duration(length(part)),
+            duration(duration_of(part)),
             count_with_noun(elections.count() as u64, "election"),
             count_with_noun(outages.len() as u64, "outage")
         );
         if let Some(longest) = outages.first() {
-            let sum = duration(outages.iter().copied().map(length).sum());
+            let sum = duration(outages.iter().copied().map(duration_of).sum());
             let qualifier = if outages.len() > 1 { " in all, the longest" } else { "" };
-            first += &format!(" ({sum}{qualifier} at {})", clock(longest.start));
+            first += &format!(" ({sum}{qualifier} at {})", format_time(longest.start));
         }
-        let losses = self.losses.iter().filter(|at| part.contains(at)).count() as u64;
+        let losses = self.message_loss_times.iter().filter(|at| part.contains(at)).count() as u64;
         first.extend((losses > 0).then(|| format!(", {} dropped or damaged", count_with_noun(losses, "message"))));
-        let errors =
-            by_frequency(self.ends_in(part).filter_map(|end| end.error.as_deref())).into_iter().take(ERRORS_MAX);
+        let errors = count_by_frequency(self.operations_ended_in(part).filter_map(|end| end.error.as_deref()))
+            .into_iter()
+            .take(ERRORS_MAX);
         let errors = errors.map(|(error, count)| {
             shortened(&format!("{} ended with: {error}", count_with_noun(count, "operation")), TEXT_CHARS_MAX)
         });
-        [self.rules.clone(), first + "."].into_iter().chain(errors).collect()
+        [self.configuration_text.clone(), first + "."].into_iter().chain(errors).collect()
     }
 }
 
@@ -254,13 +256,13 @@ fn fit_incidents(periods: &mut [Period]) {
             period.listed.sort_by_key(|incident| incident.at);
             continue;
         }
-        let kinds = by_frequency(left_out.iter().map(|incident| incident.kind.as_str()));
+        let kinds = count_by_frequency(left_out.iter().map(|incident| incident.kind.as_str()));
         let kinds: Vec<String> = kinds.iter().map(|(kind, count)| format!("{count}× {kind}")).collect();
         period.unlisted = format!("{}{}", if period.listed.is_empty() { "" } else { "also " }, kinds.join(", "));
     }
 }
 
-fn by_frequency<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<(&'a str, u64)> {
+fn count_by_frequency<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<(&'a str, u64)> {
     let mut counts = BTreeMap::new();
     texts.for_each(|text| *counts.entry(text).or_default() += 1);
     let mut counts = Vec::from_iter(counts);
@@ -268,7 +270,7 @@ fn by_frequency<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<(&'a str, u64)>
     counts
 }
 
-fn length(time: &Range<u64>) -> u64 {
+fn duration_of(time: &Range<u64>) -> u64 {
     time.end - time.start
 }
 
@@ -282,8 +284,8 @@ impl Overview {
         text.extend(self.totals.iter().map(|line| format!("  {line}\n")));
         let width = self.periods.iter().map(|period| period.cluster.len()).max().unwrap_or(0) + 3;
         for Period { time, cluster, clients, listed, unlisted, .. } in &self.periods {
-            text += &format!("{:>12}  {:.<width$} {clients}\n", clock(time.start), format!("{cluster} "));
-            let listed = listed.iter().map(|incident| (clock(incident.at), &incident.text));
+            text += &format!("{:>12}  {:.<width$} {clients}\n", format_time(time.start), format!("{cluster} "));
+            let listed = listed.iter().map(|incident| (format_time(incident.at), &incident.text));
             for (time, line) in listed.chain((!unlisted.is_empty()).then_some((String::new(), unlisted))) {
                 text += &format!("{time:>12}    - {}\n", shortened(line, TEXT_CHARS_MAX));
             }
@@ -293,8 +295,10 @@ impl Overview {
 
     /// The longest outage after the start, or else the longest period.
     pub(super) fn notable_period(&self) -> Option<Range<u64>> {
-        let period =
-            self.periods.iter().max_by_key(|period| (period.is_outage && period.time.start > 0, length(&period.time)));
+        let period = self
+            .periods
+            .iter()
+            .max_by_key(|period| (period.is_outage && period.time.start > 0, duration_of(&period.time)));
         period.map(|period| period.time.clone())
     }
 }

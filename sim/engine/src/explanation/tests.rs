@@ -109,7 +109,7 @@ fn absence_of_necessary_lines_is_reported() {
     let outcome = Outcome { violation: Some(violation), ..Outcome::default() };
     assert_contains_in_order(
         &Explanation {
-            text: necessary_lines(&mut World::default(), &scenario, &outcome),
+            text: describe_necessary_lines(&mut World::default(), &scenario, &outcome),
             outcome,
             suggested_period: None,
         },
@@ -156,10 +156,11 @@ fn the_overview_stays_short_and_counts_as_the_summary_does() {
     let explained = explanation(&text);
     assert!(explained.text.lines().count() <= 33 && explained.suggested_period.is_some(), "{}", explained.text);
     let scenario = format!("ios-scenario 1\n{text}").parse().unwrap();
-    let (course, outcome) = World::default().listen(&scenario, Course::new(&scenario), Course::on_event);
-    let periods = course.overview(0..u64::MAX, outcome.end_time.0).periods;
+    let (run_history, outcome) =
+        World::default().run_with_listener(&scenario, RunHistory::new(&scenario), RunHistory::on_event);
+    let periods = run_history.overview(0..u64::MAX, outcome.end_time.0).periods;
     let sums = [0, 1, 2].map(|ending| periods.iter().map(|period| period.ends[ending]).sum::<u64>());
-    let [replied, not_done] = [Counter::AllAnswered, Counter::AllNotDone].map(|counter| outcome.counters.get(counter));
+    let [replied, not_done] = [Counter::AllReplied, Counter::AllNotDone].map(|counter| outcome.counters.get(counter));
     assert_eq!(sums, [replied, not_done, outcome.operations - replied - not_done]);
 }
 

@@ -66,7 +66,7 @@ const REQUESTS: &[Kind] = &[
 ];
 
 pub(super) fn buggify(rng: &mut Sampler, scenario: &mut Scenario) {
-    for add_events in [timeouts, rejections, new_views, late_messages] {
+    for add_events in [provoke_timeouts, provoke_rejections, provoke_view_changes, add_late_messages] {
         if rng.coin() {
             add_events(rng, scenario);
         }
@@ -74,50 +74,50 @@ pub(super) fn buggify(rng: &mut Sampler, scenario: &mut Scenario) {
 }
 
 /// Pauses a member until its timers are due, or delays a response until about the time at which its receiver gives up.
-fn timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
-    after_waiting_events(rng, scenario, 3, |rng, scenario| {
-        Pause { node: Target::It, fault_duration: Some(timeout(rng, scenario)).into() }.into()
+fn provoke_timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
+    add_after_waiting_events(rng, scenario, 3, |rng, scenario| {
+        Pause { node: Target::TriggeringMember, fault_duration: Some(random_timeout(rng, scenario)).into() }.into()
     });
     for _ in 0..rng.range(2, 12) {
         let kind = if rng.one_in(4) { Kind::Response } else { *rng.pick(RESPONSES) };
         let nth = Some(rng.log_uniform(1, 32) as u32);
-        let effect = Delivery::Delay(timeout(rng, scenario));
+        let effect = Delivery::Delay(random_timeout(rng, scenario));
         add_override(scenario, kind, nth, effect);
     }
 }
 
 /// Fills a disk, so that its member rejects requests, snapshots and handovers, or disconnects a client.
-fn rejections(rng: &mut Sampler, scenario: &mut Scenario) {
-    after_waiting_events(rng, scenario, 8, |rng, scenario| {
+fn provoke_rejections(rng: &mut Sampler, scenario: &mut Scenario) {
+    add_after_waiting_events(rng, scenario, 8, |rng, scenario| {
         if rng.one_in(3) {
             return Disconnect { client: ClientId(rng.range(0, u64::from(scenario.cluster.clients) - 1) as u8) }.into();
         }
-        let fault_duration = Some(Nanos(timeout(rng, scenario).0 / 4)).into();
-        FillDisk { node: Target::It, blocked: Blocked(rng.coin()), fault_duration }.into()
+        let fault_duration = Some(Nanos(random_timeout(rng, scenario).0 / 4)).into();
+        FillDisk { node: Target::TriggeringMember, blocked: Blocked(rng.coin()), fault_duration }.into()
     });
 }
 
-fn new_views(rng: &mut Sampler, scenario: &mut Scenario) {
-    after_waiting_events(rng, scenario, 16, |rng, _| match rng.coin() {
+fn provoke_view_changes(rng: &mut Sampler, scenario: &mut Scenario) {
+    add_after_waiting_events(rng, scenario, 16, |rng, _| match rng.coin() {
         true => Reject { node: Target::Leader }.into(),
         false => Transfer { node: Target::Leader, to: None }.into(),
     });
 }
 
-fn late_messages(rng: &mut Sampler, scenario: &mut Scenario) {
+fn add_late_messages(rng: &mut Sampler, scenario: &mut Scenario) {
     for &kind in RESPONSES.iter().chain(REQUESTS).filter(|_| rng.coin()) {
         scenario.plan.push(Line { condition: Condition::At(Time::ZERO), action: Echo { kind }.into() });
     }
     // A stale message of these kinds is dangerous only while no other handover is in progress. The fault `echo` repeats
     // an old message along with a new one, so a delayed duplicate is used instead.
     for kind in [Kind::Transfer, Kind::Released] {
-        let effect = Delivery::Duplicate(timeout(rng, scenario));
+        let effect = Delivery::Duplicate(random_timeout(rng, scenario));
         add_override(scenario, kind, None, effect);
     }
 }
 
 /// Plans up to `count_max` actions, each within a message delay after one of the [`WAITING_EVENTS`].
-fn after_waiting_events(
+fn add_after_waiting_events(
     rng: &mut Sampler,
     scenario: &mut Scenario,
     count_max: u64,
@@ -133,7 +133,7 @@ fn after_waiting_events(
 }
 
 /// A random duration between the shortest and the longest time for which a member waits for a response.
-fn timeout(rng: &mut Sampler, scenario: &Scenario) -> Nanos {
+fn random_timeout(rng: &mut Sampler, scenario: &Scenario) -> Nanos {
     let options = &scenario.cluster.options;
     Nanos(rng.log_uniform_nanos(options.heartbeat.0, options.election_timeout.0 * 2))
 }

@@ -6,35 +6,39 @@ use crate::{
     scenario::{
         Action, Condition, Delivery, Endpoint, EventKind, FaultDuration, Flap, Line, MessageKind, NodeSelector,
         Override, Percent, Scenario, Target, Trigger, check,
-        faults::{Change, Crash, CrashAll, Members, Partition, Power, Reconfigure, Replace, Retry, Settings, Sides},
+        faults::{
+            Change, Crash, CrashAll, CrashKind, Members, Partition, PartitionGroups, Reconfigure, Replace, Retry,
+            Settings,
+        },
     },
-    world::fault_budget::has_honest_intersection,
+    world::fault_budget::quorums_share_reliable_disk,
 };
 use iosdb_core::{
     Configuration, ConfigurationSpec, Epoch, Nanos, NodeId, NodeSet, Participant, QuorumSpec, Setting, Time, View,
 };
 
-/// Adds configuration changes to the plan. A `calm` scenario is one that gets no faults.
-pub(super) fn changes(rng: &mut Sampler, scenario: &mut Scenario, calm: bool) {
-    let has_late_epoch_end = !calm && !has_default_modes(scenario.seed) && rng.coin() && late_epoch_end(rng, scenario);
+/// Adds configuration changes to the plan. A calm scenario is one that gets no faults.
+pub(super) fn add_changes(rng: &mut Sampler, scenario: &mut Scenario, is_calm: bool) {
+    let has_late_epoch_end =
+        !is_calm && !has_default_modes(scenario.seed) && rng.coin() && delay_epoch_end(rng, scenario);
     let may_stop_members = !has_long_timeouts(scenario);
-    if !calm && rng.one_in(3) && may_stop_members {
+    if !is_calm && rng.one_in(3) && may_stop_members {
         crash_on_new_epoch(rng, scenario);
     }
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let mut time = rng.uniform_nanos(run / 20, run * 8 / 10);
     for _ in 0..rng.range(1, 3) {
-        let settings = settings(rng, scenario);
-        let action = Change { node: target(rng, scenario), settings }.into();
+        let settings = generate_settings(rng, scenario);
+        let action = Change { node: pick_change_target(rng, scenario), settings }.into();
         let condition = if rng.one_in(3) { after_election(rng) } else { Condition::At(Time(time)) };
         scenario.plan.push(Line { condition, action });
         time = (time + rng.log_uniform_nanos(Nanos::millis(1).0, timeout * 4)).min(run * 9 / 10);
     }
     if !has_late_epoch_end {
-        retried_change(rng, scenario);
+        add_retried_change(rng, scenario);
     }
-    if !calm && rng.coin() && may_stop_members {
+    if !is_calm && rng.coin() && may_stop_members {
         replace_disk(rng, scenario);
     }
     if scenario.cluster.nodes > 1 && rng.coin() && may_stop_members {
@@ -56,13 +60,13 @@ pub(super) fn size_timeouts_for_all_epochs(scenario: &mut Scenario) {
 
 /// A single change request often finds no leader, or is lost when the leader fails. So an operator retries until the
 /// cluster reaches epoch 1 or 2.
-fn retried_change(rng: &mut Sampler, scenario: &mut Scenario) {
+fn add_retried_change(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let condition = Condition::At(Time(rng.uniform_nanos(run / 20, run / 3)));
     let until = Epoch(if rng.one_in(4) { 2 } else { 1 });
     let retry = Retry { until, every: Nanos(rng.log_uniform_nanos(timeout / 16, timeout / 2)).max(Retry::EVERY_MIN) };
-    let action = Reconfigure { retry, settings: settings(rng, scenario) }.into();
+    let action = Reconfigure { retry, settings: generate_settings(rng, scenario) }.into();
     scenario.plan.push(Line { condition, action });
 }
 
@@ -122,13 +126,13 @@ fn replace_disk(rng: &mut Sampler, scenario: &mut Scenario) {
             .into();
     scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     if rng.one_in(3) {
-        replies_to_old_disk(rng, scenario, node, at);
+        replay_replies_to_old_disk(rng, scenario, node, at);
     }
 }
 
 /// Replies that `node` got with its old disk arrive a second time, after that disk was replaced. Meanwhile a one-way
 /// partition drops the new requests of `node`.
-fn replies_to_old_disk(rng: &mut Sampler, scenario: &mut Scenario, node: NodeId, lost_at: u64) {
+fn replay_replies_to_old_disk(rng: &mut Sampler, scenario: &mut Scenario, node: NodeId, lost_at: u64) {
     let Scenario { cluster, workload, overrides, plan, .. } = scenario;
     let timeout = cluster.options.election_timeout;
     cluster.options.participant = Participant::Forward;
@@ -138,7 +142,7 @@ fn replies_to_old_disk(rng: &mut Sampler, scenario: &mut Scenario, node: NodeId,
     let kind = Some(MessageKind::ReadIndex);
     overrides.push(Override::Message { from: None, to, kind, view: None, index: None, nth: None, effect });
     let others = cluster.members().into_iter().filter(|other| *other != node).map(Endpoint::Node);
-    let sides = Sides::new(vec![vec![Endpoint::Node(node)], others.collect()], true);
+    let sides = PartitionGroups::new(vec![vec![Endpoint::Node(node)], others.collect()], true);
     for nth in 1..=3 {
         let condition = when(NodeSelector::Node(node), EventKind::Enters, nth, Nanos::ZERO);
         let fault_duration = Some(timeout.times(3)).into();
@@ -152,10 +156,10 @@ fn crash_on_new_epoch(rng: &mut Sampler, scenario: &mut Scenario) {
         let delay = if rng.coin() { Nanos::ZERO } else { Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(4).0)) };
         let condition = when(NodeSelector::Any, EventKind::Enters, rng.range(1, 5) as u32, delay);
         let restart_after = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
-        let power = Power(!rng.one_in(3));
+        let crash_kind = CrashKind::power_loss_if(!rng.one_in(3));
         let action = match rng.one_in(3) {
-            true => CrashAll { power, restart_after }.into(),
-            false => Crash { node: Target::It, power, restart_after }.into(),
+            true => CrashAll { crash_kind, restart_after }.into(),
+            false => Crash { node: Target::TriggeringMember, crash_kind, restart_after }.into(),
         };
         scenario.plan.push(Line { condition, action });
     }
@@ -168,10 +172,10 @@ fn crash_on_new_epoch(rng: &mut Sampler, scenario: &mut Scenario) {
 ///
 /// Returns whether this case was planned; the cluster's settings may rule it out. If it was planned, the caller should
 /// not add a retried change, because that change could start epoch 1 too early.
-fn late_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
+fn delay_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
-        || !is_viable(scenario, &QuorumSpec::AllIn)
-        || !is_viable(scenario, &QuorumSpec::Majority)
+        || !is_viable_quorum(scenario, &QuorumSpec::AllIn)
+        || !is_viable_quorum(scenario, &QuorumSpec::Majority)
     {
         return false;
     }
@@ -184,7 +188,7 @@ fn late_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
     workload.reads = Percent(50);
     workload.participant = Percent(100);
     workload.ops = workload.ops.max(200);
-    workload.think = (Nanos::ZERO, Nanos::millis(4));
+    workload.think_time = (Nanos::ZERO, Nanos::millis(4));
     let timeout = cluster.options.election_timeout.0;
     let members = cluster.members();
     let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], ..Settings::default() };
@@ -199,7 +203,10 @@ fn late_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
     }
     for leader in members.into_iter().filter(|node| *node != lagging_member) {
         let condition = when(NodeSelector::Node(leader), EventKind::OpensWindow, 1, after);
-        plan.push(Line { condition, action: Change { node: Target::It, settings: settings.clone() }.into() });
+        plan.push(Line {
+            condition,
+            action: Change { node: Target::TriggeringMember, settings: settings.clone() }.into(),
+        });
         let next_view = Some(View { round: View::first_of(Epoch(1)).round + 1, node: leader });
         let delayed_messages = [
             (MessageKind::Heartbeat, None),
@@ -227,7 +234,7 @@ fn when(selector: NodeSelector, event: EventKind, nth: u32, delay: Nanos) -> Con
 }
 
 /// The member that receives a change request: usually the leader, because other members reject changes.
-fn target(rng: &mut Sampler, scenario: &Scenario) -> Target {
+fn pick_change_target(rng: &mut Sampler, scenario: &Scenario) -> Target {
     if rng.one_in(3) { rng.fault_target(scenario.cluster.nodes) } else { Target::Leader }
 }
 
@@ -238,20 +245,20 @@ fn after_election(rng: &mut Sampler) -> Condition {
 }
 
 /// Generates the settings that a configuration change sets.
-pub(super) fn settings(rng: &mut Sampler, scenario: &Scenario) -> Settings {
+pub(super) fn generate_settings(rng: &mut Sampler, scenario: &Scenario) -> Settings {
     let cluster = &scenario.cluster;
     let window = rng.coin().then(|| if rng.one_in(4) { 1 } else { rng.log_uniform(1, 64) });
     let lease = cluster.lease.filter(|_| rng.coin()).map(|lease| rng.coin().then_some(lease));
     let members = cluster.nodes - cluster.spares;
-    let quorum = rng.coin().then(|| quorum(rng, members)).filter(|quorum| is_viable(scenario, quorum));
+    let quorum = rng.coin().then(|| generate_quorum(rng, members)).filter(|quorum| is_viable_quorum(scenario, quorum));
     let feature_level = rng.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_FEATURE_LEVEL);
-    let other = rng.one_in(3).then(|| other_setting(rng, scenario));
+    let other = rng.one_in(3).then(|| generate_other_setting(rng, scenario));
     let values = [quorum.map(Setting::Quorum), window.map(Setting::Window), lease.map(Setting::Lease), other];
     Settings { values: values.into_iter().flatten().collect(), roles: None, level: feature_level }
 }
 
 /// Generates a setting other than the quorum system, the window and the lease.
-fn other_setting(rng: &mut Sampler, Scenario { cluster, .. }: &Scenario) -> Setting {
+fn generate_other_setting(rng: &mut Sampler, Scenario { cluster, .. }: &Scenario) -> Setting {
     if rng.coin() {
         Setting::SessionTtl(cluster.session_ttl.times(rng.range(2, 4)))
     } else {
@@ -259,7 +266,7 @@ fn other_setting(rng: &mut Sampler, Scenario { cluster, .. }: &Scenario) -> Sett
     }
 }
 
-fn quorum(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
+fn generate_quorum(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
     match rng.range(0, 6) {
         0 => QuorumSpec::Majority,
         1 => QuorumSpec::NonStrictMajority,
@@ -271,21 +278,21 @@ fn quorum(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
 
 /// Whether this quorum system lets the stable members make progress, and lets the cluster survive the planned losses of
 /// synced data.
-fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
+fn is_viable_quorum(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let members = scenario.cluster.members();
     let spec = ConfigurationSpec { members, quorum: quorum.clone(), ..ConfigurationSpec::default() };
     let configuration = Configuration::new(spec).expect("the quorum system is valid for these members");
     let stable: NodeSet = scenario.stable_members().into_iter().collect();
     let quorums = configuration.quorums();
     let member_that_loses_data = |line: &Line| match &line.action {
-        Action::Lie(lie) => explicit_node(lie.node),
+        Action::FakeSyncs(lie) => explicit_node(lie.node),
         Action::CopyDisk(copy) => explicit_node(copy.node),
         _ => None,
     };
-    let lossy_disks: NodeSet = scenario.plan.iter().filter_map(member_that_loses_data).collect();
+    let lying_disks: NodeSet = scenario.plan.iter().filter_map(member_that_loses_data).collect();
     quorums.has_phase1_quorum(stable)
         && quorums.has_phase2_quorum(stable)
-        && has_honest_intersection(&configuration, lossy_disks)
+        && quorums_share_reliable_disk(&configuration, lying_disks)
 }
 
 fn explicit_node(target: Target) -> Option<NodeId> {

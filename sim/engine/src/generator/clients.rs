@@ -3,8 +3,8 @@
 use super::sampler::{Sampler, Substream};
 use crate::scenario::{EtcdWorkload, LockRequestKind, Scenario, Workload};
 
-/// Adds clients of each kind to the workload. A `calm` scenario is one that gets no faults.
-pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {
+/// Adds clients of each kind to the workload. A calm scenario is one that gets no faults.
+pub(super) fn add_clients(seed: u64, is_calm: bool, scenario: &mut Scenario) {
     let substream = |stream| Sampler::substream(seed, stream);
     let workload = &mut scenario.workload;
     let rng = &mut substream(Substream::Watches);
@@ -12,22 +12,22 @@ pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {
     let rng = &mut substream(Substream::Locks);
     workload.lockers = workload.lockers.max(if rng.range(1, 9) <= 4 { rng.range(1, 4) as u8 } else { 0 });
     if workload.lockers > 0 {
-        choose_lock_kind(rng, calm, workload);
+        choose_lock_kind(rng, is_calm, workload);
     }
     let rng = &mut substream(Substream::Bank);
     workload.bank_clients = if rng.one_in(12) { rng.range(1, 4) as u8 } else { 0 };
-    etcd_clients(&mut substream(Substream::Etcd), scenario);
+    add_etcd_clients(&mut substream(Substream::Etcd), scenario);
     let rng = &mut substream(Substream::RandomRequests);
-    random_clients(rng, &mut scenario.workload);
+    add_random_clients(rng, &mut scenario.workload);
     // Some seeds give each kind of client its own keys, so that checking their history does not depend on the model of
     // the store.
     scenario.workload.shared_keys = !rng.one_in(5);
-    rejections(rng, scenario);
+    enable_alarms_and_quota(rng, scenario);
 }
 
 /// Chooses what the *lockers* (the clients of the lock workload) compete for: a lock, an election, and so on.
-fn choose_lock_kind(rng: &mut Sampler, calm: bool, workload: &mut Workload) {
-    workload.claim = match rng.range(0, 13) {
+fn choose_lock_kind(rng: &mut Sampler, is_calm: bool, workload: &mut Workload) {
+    workload.lock_kind = match rng.range(0, 13) {
         0..4 => LockRequestKind::Lock,
         4..8 => LockRequestKind::Election,
         8..11 => LockRequestKind::Semaphore(rng.range(2, 3) as u8),
@@ -35,16 +35,16 @@ fn choose_lock_kind(rng: &mut Sampler, calm: bool, workload: &mut Workload) {
         _ => LockRequestKind::Lease,
     };
     // A semaphore needs more lockers than permits, or nobody waits.
-    workload.lockers = workload.lockers.max(workload.claim.permits() * 2 - 1);
-    if workload.claim == LockRequestKind::Contender {
+    workload.lockers = workload.lockers.max(workload.lock_kind.permits() * 2 - 1);
+    if workload.lock_kind == LockRequestKind::Contender {
         workload.lockers = workload.lockers.max(2);
     }
-    workload.observers = if workload.claim == LockRequestKind::Election { rng.range(0, 2) as u8 } else { 0 };
-    workload.claim_faults = !calm && !rng.one_in(3);
+    workload.observers = if workload.lock_kind == LockRequestKind::Election { rng.range(0, 2) as u8 } else { 0 };
+    workload.recipe_client_faults = !is_calm && !rng.one_in(3);
 }
 
 /// Each kind of call is enabled with probability 2/3.
-fn etcd_clients(rng: &mut Sampler, Scenario { cluster, workload, .. }: &mut Scenario) {
+fn add_etcd_clients(rng: &mut Sampler, Scenario { cluster, workload, .. }: &mut Scenario) {
     if rng.range(1, 9) > 4 {
         return;
     }
@@ -67,7 +67,7 @@ fn etcd_clients(rng: &mut Sampler, Scenario { cluster, workload, .. }: &mut Scen
     };
 }
 
-fn random_clients(rng: &mut Sampler, workload: &mut Workload) {
+fn add_random_clients(rng: &mut Sampler, workload: &mut Workload) {
     if rng.one_in(3) {
         workload.random_clients = rng.range(1, 4) as u8;
         workload.watches = workload.watches.max(rng.range(0, 2) as u8);
@@ -76,7 +76,7 @@ fn random_clients(rng: &mut Sampler, workload: &mut Workload) {
 
 /// Sometimes enables alarms and a quota. This needs random requests or random etcd calls, because only they raise
 /// alarms, and delete enough to get below a quota again.
-fn rejections(rng: &mut Sampler, Scenario { cluster, workload, .. }: &mut Scenario) {
+fn enable_alarms_and_quota(rng: &mut Sampler, Scenario { cluster, workload, .. }: &mut Scenario) {
     if workload.random_clients == 0 && workload.etcd.calls == 0 {
         return;
     }

@@ -14,7 +14,7 @@ pub(super) fn has_default_modes(seed: u64) -> bool {
 }
 
 /// Generates the cluster's size and settings.
-pub(super) fn cluster(rng: &mut Sampler, seed: u64) -> Cluster {
+pub(super) fn generate_cluster(rng: &mut Sampler, seed: u64) -> Cluster {
     let substream = &mut Sampler::substream(seed, Substream::ByteLimits);
     let mut cluster = Cluster { nodes: *rng.pick(&[3, 3, 3, 3, 3, 5]), ..Cluster::default() };
     if !has_default_modes(seed) {
@@ -71,9 +71,9 @@ fn generate_modes(rng: &mut Sampler, cluster: &mut Cluster) {
         4 => QuorumSpec::AllIn,
         5 => QuorumSpec::OneIn,
         6..=8 => QuorumSpec::Fixed(rng.range(1, nodes) as i64),
-        9 => weighted(rng, nodes),
-        10 => grid(rng, cluster.nodes),
-        _ => explicit(rng, cluster.nodes),
+        9 => generate_weighted_quorums(rng, nodes),
+        10 => generate_grid_quorums(rng, cluster.nodes),
+        _ => generate_explicit_quorums(rng, cluster.nodes),
     };
     let options = &mut cluster.options;
     options.elect_at_bootstrap = rng.coin();
@@ -93,7 +93,7 @@ fn generate_modes(rng: &mut Sampler, cluster: &mut Cluster) {
 
 /// Generates weighted quorums. The two thresholds add up to more than the total weight. With equal weights this can
 /// yield every legal pair of quorum sizes.
-fn weighted(rng: &mut Sampler, nodes: u64) -> QuorumSpec {
+fn generate_weighted_quorums(rng: &mut Sampler, nodes: u64) -> QuorumSpec {
     let has_equal_weights = rng.coin();
     let weights: Vec<u16> = (0..nodes).map(|_| if has_equal_weights { 1 } else { rng.range(1, 4) as u16 }).collect();
     let total = weights.iter().copied().map(u64::from).sum();
@@ -103,7 +103,7 @@ fn weighted(rng: &mut Sampler, nodes: u64) -> QuorumSpec {
     QuorumSpec::Weighted { weights, phase2: phase2 as u32, phase1: phase1 as u32 }
 }
 
-fn grid(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
+fn generate_grid_quorums(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
     let divisors: Vec<u8> = (1..=nodes).filter(|rows| nodes.is_multiple_of(*rows)).collect();
     let rows = *rng.pick(&divisors);
     QuorumSpec::Grid { rows, columns: nodes / rows, transposed: rng.coin() }
@@ -111,7 +111,7 @@ fn grid(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
 
 /// Generates a few random quorums for one phase. Each quorum of the other phase takes one member from each of the
 /// random quorums, so that every Q1 intersects every Q2.
-fn explicit(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
+fn generate_explicit_quorums(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
     let generate_sets = |rng: &mut Sampler| {
         let generate_set = |rng: &mut Sampler| {
             let required = NodeId(rng.range(0, u64::from(nodes) - 1) as u8);
@@ -134,7 +134,7 @@ fn explicit(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
 
 /// Generates the workload. In three of four seeds, clients spread their operations over the run. In the others, they
 /// send operations as fast as they can.
-pub(super) fn workload(rng: &mut Sampler, cluster: &Cluster, run: Nanos, ops: u64) -> Workload {
+pub(super) fn generate_workload(rng: &mut Sampler, cluster: &Cluster, run: Nanos, ops: u64) -> Workload {
     let in_flight = if rng.one_in(3) { 1 } else { rng.log_uniform(1, 16) };
     let pace = run.0 * u64::from(cluster.clients) * in_flight / ops;
     let think_max = if rng.one_in(4) { Nanos::millis(1).0 } else { pace.max(1) };
@@ -154,7 +154,7 @@ pub(super) fn workload(rng: &mut Sampler, cluster: &Cluster, run: Nanos, ops: u6
         cas: Percent(*rng.pick(&[0, 10, 40])),
         multi: Percent(*rng.pick(&[0, 5, 30])),
         value: rng.log_uniform(1, 200) as u32,
-        think: (Nanos::ZERO, Nanos(round_to_two_digits(think_max))),
+        think_time: (Nanos::ZERO, Nanos(round_to_two_digits(think_max))),
         in_flight: in_flight as u8,
         ..Workload::default()
     }
@@ -162,11 +162,14 @@ pub(super) fn workload(rng: &mut Sampler, cluster: &Cluster, run: Nanos, ops: u6
 
 /// Makes each client send several requests at the same instant. They arrive together, and so share a batch or a quorum
 /// check, as under real load.
-pub(super) fn pipeline(rng: &mut Sampler, Scenario { cluster, workload, client_network, run, .. }: &mut Scenario) {
+pub(super) fn enable_pipelining(
+    rng: &mut Sampler,
+    Scenario { cluster, workload, client_network, run, .. }: &mut Scenario,
+) {
     let rounds = rng.range(12, 24).div_ceil(cluster.clients.into());
     let think = Nanos(round_to_two_digits(run.0 / rounds * 2 / 5));
     workload.in_flight = rng.range(8, 20) as u8;
-    workload.think = (think, think);
+    workload.think_time = (think, think);
     workload.ops = rounds as u32 * u32::from(cluster.clients) * u32::from(workload.in_flight);
     client_network.delay.1 = client_network.delay.0;
     let options = &mut cluster.options;
@@ -176,7 +179,7 @@ pub(super) fn pipeline(rng: &mut Sampler, Scenario { cluster, workload, client_n
 
 /// Generates the properties of links. Normal delays stay well below the election timeout, because a run without a
 /// leader would test little.
-pub(super) fn links(rng: &mut Sampler, timeout: Nanos, has_faults: bool) -> Links {
+pub(super) fn generate_links(rng: &mut Sampler, timeout: Nanos, has_faults: bool) -> Links {
     let delay_min = rng.log_uniform_nanos(50_000, (timeout.0 / 40).max(100_000));
     let mut links = Links { delay: (Nanos(delay_min), Nanos(delay_min * rng.range(1, 4))), ..Links::default() };
     if has_faults {
@@ -189,7 +192,7 @@ pub(super) fn links(rng: &mut Sampler, timeout: Nanos, has_faults: bool) -> Link
     links
 }
 
-pub(super) fn disk(rng: &mut Sampler, timeout: Nanos, has_faults: bool) -> Disk {
+pub(super) fn generate_disk(rng: &mut Sampler, timeout: Nanos, has_faults: bool) -> Disk {
     let latency_min = rng.log_uniform_nanos(20_000, timeout.0 / 80);
     let mut disk = Disk { latency: (Nanos(latency_min), Nanos(latency_min * rng.range(1, 4))), ..Disk::default() };
     disk.lost = *rng.pick(&[0, 100_000, 500_000, 900_000, 1_000_000]);
@@ -203,7 +206,7 @@ pub(super) fn disk(rng: &mut Sampler, timeout: Nanos, has_faults: bool) -> Disk 
 
 /// Generates how much each clock runs fast or slow: at most 500 ppm. The oracle that checks log time needs a known
 /// bound on this drift. Real quartz clocks stay well below the bound, at 100 ppm.
-pub(super) fn clocks(rng: &mut Sampler, nodes: u8) -> Vec<(NodeId, i32)> {
+pub(super) fn generate_clock_drifts(rng: &mut Sampler, nodes: u8) -> Vec<(NodeId, i32)> {
     let mut clocks = Vec::new();
     for node in 0..nodes {
         if rng.coin() {

@@ -7,26 +7,26 @@
 use super::{changes, sampler::Sampler};
 use crate::scenario::{
     Action, Condition, Endpoint, FaultDuration, Flap, Line, Scenario, Target,
-    faults::{BitRotPart, Change, Clog, Corruption, Crash, Cut, Isolate, Members, Power, Rot, Transfer},
+    faults::{BitRot, BitRotPart, Change, Clog, Corruption, Crash, CrashKind, Cut, Isolate, Members, Transfer},
 };
 use iosdb_core::{Nanos, NodeId, NodeSet, Time};
 
 /// Adds up to three groups of overlapping procedures.
-pub(super) fn combinations(rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn add_combinations(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let round_trip = 2 * (scenario.network.delay.1.0 + scenario.disk.latency.1.0);
     for _ in 0..rng.range(1, 3) {
         // The first leader is usually elected within two election timeouts.
         let mut at = rng.uniform_nanos((2 * timeout).min(run / 2), run * 9 / 10);
-        let mut procedures = vec![transfer, change_settings, change_members, repair];
+        let mut procedures = vec![add_transfer, change_settings, change_members, add_repair];
         for _ in 0..rng.range(2, 3) {
             let procedure = procedures.remove(rng.range(0, procedures.len() as u64 - 1) as usize);
             procedure(rng, scenario, at);
             at += rng.log_uniform_nanos(round_trip / 16, round_trip * 2);
         }
         if !rng.one_in(4) {
-            let fault = interruption(rng, scenario);
+            let fault = generate_interruption(rng, scenario);
             add(scenario, at, fault);
         }
     }
@@ -44,13 +44,13 @@ fn any_member(rng: &mut Sampler, scenario: &Scenario) -> NodeId {
     *rng.pick(&scenario.cluster.members())
 }
 
-fn transfer(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
+fn add_transfer(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
     let to = rng.coin().then(|| any_member(rng, scenario));
     add(scenario, at, Transfer { node: Target::Leader, to });
 }
 
 fn change_settings(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
-    let settings = changes::settings(rng, scenario);
+    let settings = changes::generate_settings(rng, scenario);
     add(scenario, at, Change { node: Target::Leader, settings });
 }
 
@@ -65,7 +65,7 @@ fn change_members(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
 
 /// A member restarts with a corrupt disk, and repairs it from its peers. Half of the time, the member's messages are
 /// held back at first, which prolongs the repair.
-fn repair(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
+fn add_repair(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
     let corrupted = any_member(rng, scenario);
     let node = Target::Node(corrupted);
     if rng.coin() {
@@ -76,11 +76,15 @@ fn repair(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
         add(scenario, at, Clog { links, fault_duration });
     }
     let part = *rng.pick(&[BitRotPart::Body, BitRotPart::Segment, BitRotPart::Snapshot]);
-    add(scenario, at, Rot { node, part, index: None, damage: Corruption::Whole });
-    add(scenario, at + 1_000, Crash { node, power: Power(rng.coin()), restart_after: Some(Nanos::micros(50)) });
+    add(scenario, at, BitRot { node, part, index: None, corruption: Corruption::RandomBytes });
+    add(
+        scenario,
+        at + 1_000,
+        Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: Some(Nanos::micros(50)) },
+    );
 }
 
-fn interruption(rng: &mut Sampler, scenario: &Scenario) -> Action {
+fn generate_interruption(rng: &mut Sampler, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
     let duration = Some(Nanos(rng.log_uniform_nanos(timeout / 16, timeout * 4)));
     let node = if rng.coin() { Target::Leader } else { Target::Node(any_member(rng, scenario)) };
@@ -91,7 +95,7 @@ fn interruption(rng: &mut Sampler, scenario: &Scenario) -> Action {
             Cut { links: vec![(Endpoint::Node(from), Endpoint::Node(to))], fault_duration: duration.into() }.into()
         }
         0 | 1 => Isolate { node, fault_duration: duration.into() }.into(),
-        _ => Crash { node, power: Power(rng.coin()), restart_after: duration }.into(),
+        _ => Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: duration }.into(),
     }
 }
 
@@ -105,7 +109,7 @@ mod tests {
     fn procedures_overlap() {
         check_coverage_points_in(
             450,
-            combinations,
+            add_combinations,
             &[(CoveragePoint::TransferDuringChange, 12), (CoveragePoint::ChangeDuringRepair, 6)],
         );
     }

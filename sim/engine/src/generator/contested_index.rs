@@ -22,7 +22,7 @@ const LEADERS: u64 = 3;
 const TAIL_TIMEOUTS: u64 = 8;
 
 /// Adds the faults that interrupt the leaders. Stops early if the next leader does not propose at the index in time.
-pub(super) fn contested_index(registry: &Registry, rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn add_contested_index(registry: &Registry, rng: &mut Sampler, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout;
     if scenario.cluster.nodes < 3 {
         return;
@@ -41,7 +41,7 @@ pub(super) fn contested_index(registry: &Registry, rng: &mut Sampler, scenario: 
                 .find(|point| point.event.index == last.event.index && point.event.view > last.event.view),
         };
         let Some(point) = next else { break };
-        interrupt(rng, scenario, &point);
+        interrupt_leader(rng, scenario, &point);
         scenario.run = scenario.run.max(Nanos(point.time.0) + timeout.times(TAIL_TIMEOUTS));
         last_interrupted = Some(point);
     }
@@ -49,7 +49,7 @@ pub(super) fn contested_index(registry: &Registry, rng: &mut Sampler, scenario: 
 
 /// Cuts a leader off right after its proposal. The `Accept` and `Accepted` messages of its view for this index arrive
 /// late, or not at all.
-fn interrupt(rng: &mut Sampler, scenario: &mut Scenario, proposal: &TriggerPoint) {
+fn interrupt_leader(rng: &mut Sampler, scenario: &mut Scenario, proposal: &TriggerPoint) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let view = proposal.event.view;
     let index = proposal.event.index;
@@ -78,7 +78,7 @@ fn interrupt(rng: &mut Sampler, scenario: &mut Scenario, proposal: &TriggerPoint
         delay: Nanos::micros(1),
     };
     let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout * 3 / 2, timeout * 4))).into();
-    let action: Action = Isolate { node: Target::It, fault_duration }.into();
+    let action: Action = Isolate { node: Target::TriggeringMember, fault_duration }.into();
     scenario.plan.push(Line { condition: Condition::Event(trigger), action });
 }
 
@@ -91,7 +91,7 @@ mod tests {
     #[ignore = "nightly"]
     fn late_message_arrives_after_three_views() {
         let add_faults =
-            |rng: &mut Sampler, scenario: &mut Scenario| contested_index(&Registry::default(), rng, scenario);
+            |rng: &mut Sampler, scenario: &mut Scenario| add_contested_index(&Registry::default(), rng, scenario);
         check_coverage_points(add_faults, &[(CoveragePoint::LateAfterThreeViews, 12)]);
     }
 }

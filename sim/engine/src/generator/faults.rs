@@ -1,24 +1,26 @@
 //! Generates the faults of a seed: the lines of its plan, and attacks on leader leases. Also chooses the leader lease,
 //! and the *stable* members, whose faults end for the liveness phase.
 
-use super::{FaultKinds, links::order, rare::when, sampler::Sampler, single_faults::single_faults};
+use super::{
+    FaultKinds, links::generate_message_order, rare::when, sampler::Sampler, single_faults::add_single_faults,
+};
 use crate::{
     choice::round_to_two_digits,
     scenario::{
         Action, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Liveness, MessageKind, NodeSelector, Override,
         Percent, Scenario, Target, Trigger,
         faults::{
-            BitRotPart, CopyDisk, Corruption, Crash, CrashAll, Isolate, Lie, MakeReadable, Partition, Pause, Power,
-            Ppm, RestoreDisk, Rot, Sides, Skew, WipeDisk,
+            BitRot, BitRotPart, CopyDisk, Corruption, Crash, CrashAll, CrashKind, FakeSyncs, Isolate, MakeReadable,
+            Partition, PartitionGroups, Pause, Ppm, RestoreDisk, Skew, WipeDisk,
         },
     },
-    world::fault_budget::has_honest_intersection,
+    world::fault_budget::quorums_share_reliable_disk,
 };
 use iosdb_core::{Index, Lease, Nanos, NodeId, NodeSet, Options, Time, View};
 
 /// Enables a leader lease whose bound on clock error equals the worst drift of the scenario's clocks. That drift is
 /// often far worse than that of real hardware.
-pub(super) fn lease(rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn enable_lease(rng: &mut Sampler, scenario: &mut Scenario) {
     let worst_ppm = if rng.coin() { rng.log_uniform(1_000, 100_000) as i32 } else { 100_000 };
     if rng.coin() {
         let nodes = (0..scenario.cluster.nodes).map(NodeId);
@@ -27,7 +29,7 @@ pub(super) fn lease(rng: &mut Sampler, scenario: &mut Scenario) {
     let Options { heartbeat, election_timeout, .. } = scenario.cluster.options;
     let mut duration = rng.log_uniform_nanos(heartbeat.0 * 2, election_timeout.0 * 2);
     if rng.coin() && scenario.cluster.nodes > 1 {
-        lease_attack(rng, scenario, worst_ppm);
+        add_lease_attack(rng, scenario, worst_ppm);
         // The attack is most dangerous if the lease expires just when the election timers of the other members fire.
         if rng.coin() {
             duration = round_to_two_digits(rng.range(election_timeout.0 * 9 / 10, election_timeout.0 * 11 / 10));
@@ -47,7 +49,7 @@ pub(super) fn lease(rng: &mut Sampler, scenario: &mut Scenario) {
 /// continue on both sides: one reads from the old leader, and others write through the next leader. Some of the
 /// leader's peers restart when the partition begins, and forget the leases they granted. Meanwhile a member that lost
 /// contact with the leader earlier is waiting for the votes of those peers.
-fn lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
+fn add_lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
     let Scenario { cluster, workload, run, plan, clocks, .. } = scenario;
     let timeout = cluster.options.election_timeout.0;
     let nodes = cluster.members();
@@ -62,7 +64,7 @@ fn lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
                 Trigger { selector, event, index: None, view: None, peer: None, nth: 1, before: false, delay };
             plan.push(Line { condition: Condition::Event(trigger), action });
         };
-        add_line(0, Skew { node: Target::It, ppm: Ppm(-worst_ppm) }.into());
+        add_line(0, Skew { node: Target::TriggeringMember, ppm: Ppm(-worst_ppm) }.into());
         let mut others: Vec<NodeId> = nodes.iter().copied().filter(|node| node != leader).collect();
         let mut sides = [vec![Endpoint::Node(*leader)], others.iter().copied().map(Endpoint::Node).collect::<Vec<_>>()];
         if splits_clients {
@@ -76,31 +78,39 @@ fn lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
             let groups = vec![vec![Endpoint::Node(*leader)], vec![Endpoint::Node(successor)]];
             add_line(
                 at - at / 2,
-                Partition { sides: Sides::new(groups, false), fault_duration: duration.into() }.into(),
+                Partition { sides: PartitionGroups::new(groups, false), fault_duration: duration.into() }.into(),
             );
-            let power = rng.coin();
+            let is_power_loss = rng.coin();
             for other in others {
                 let downtime = Some(Nanos(rng.log_uniform_nanos(50_000, 2_000_000)));
-                add_line(at, Crash { node: Target::Node(other), power: Power(power), restart_after: downtime }.into());
+                add_line(
+                    at,
+                    Crash {
+                        node: Target::Node(other),
+                        crash_kind: CrashKind::power_loss_if(is_power_loss),
+                        restart_after: downtime,
+                    }
+                    .into(),
+                );
             }
         }
-        let sides = Sides::new(sides.into(), rng.one_in(4));
+        let sides = PartitionGroups::new(sides.into(), rng.one_in(4));
         add_line(at, Partition { sides, fault_duration: duration.into() }.into());
     }
     workload.reads = Percent(*rng.pick(&[50, 90, 98]));
     workload.ops = 200;
     let pace = run.0 * u64::from(cluster.clients) * u64::from(workload.in_flight) / 200;
-    workload.think = (Nanos::ZERO, Nanos(round_to_two_digits(pace.max(10))));
+    workload.think_time = (Nanos::ZERO, Nanos(round_to_two_digits(pace.max(10))));
 }
 
 /// Chooses the stable members, whose faults end for the liveness phase: either all members, or a minimal set that
 /// contains a quorum of each phase.
-pub(super) fn liveness(rng: &mut Sampler, cluster: &Cluster) -> Liveness {
+pub(super) fn generate_liveness(rng: &mut Sampler, cluster: &Cluster) -> Liveness {
     let within = Nanos::secs(30);
     let mut stable = cluster.members();
     if rng.coin() {
         // An empty `nodes` list means that all members are stable.
-        return Liveness::Core { nodes: Vec::new(), within };
+        return Liveness::StableMembers { nodes: Vec::new(), within };
     }
     let configuration = cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();
@@ -112,7 +122,7 @@ pub(super) fn liveness(rng: &mut Sampler, cluster: &Cluster) -> Liveness {
             stable.remove(candidate);
         }
     }
-    Liveness::Core { nodes: stable, within }
+    Liveness::StableMembers { nodes: stable, within }
 }
 
 /// Collects random faults at random times.
@@ -149,15 +159,15 @@ impl RandomFaults<'_> {
 }
 
 /// Adds random faults of the enabled `kinds` to the scenario's plan.
-pub(super) fn plan(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
+pub(super) fn add_random_faults(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     let nodes = scenario.cluster.nodes;
-    let mut random = RandomFaults { rng, kinds, scenario, lines: Vec::new() };
-    if !kinds.calm {
-        single_faults(&mut random);
+    let mut random_faults = RandomFaults { rng, kinds, scenario, lines: Vec::new() };
+    if !kinds.is_calm {
+        add_single_faults(&mut random_faults);
     }
-    let mut lines = random.lines;
+    let mut lines = random_faults.lines;
     if kinds.order && nodes > 1 {
-        lines.extend(order(rng, scenario));
+        lines.extend(generate_message_order(rng, scenario));
     }
     lines.sort_by_key(|(at, _)| *at);
     scenario.plan.extend(lines.into_iter().map(|(at, action)| Line { condition: Condition::At(at), action }));
@@ -166,7 +176,7 @@ pub(super) fn plan(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenari
             scenario.plan.push(crash_mid_step(rng, scenario.run));
         }
     }
-    if kinds.power {
+    if kinds.power_losses {
         for _ in 0..rng.range(1, 3) {
             scenario.plan.push(power_loss_mid_write(rng, scenario));
         }
@@ -175,18 +185,18 @@ pub(super) fn plan(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenari
         }
     }
     if kinds.interrupted_leaders && nodes > 1 {
-        interrupted_leaders(rng, scenario);
+        interrupt_leaders(rng, scenario);
     }
-    if kinds.rot {
+    if kinds.bit_rot {
         for _ in 0..rng.range(1, 4) {
-            rot(rng, scenario);
+            add_bit_rot(rng, scenario);
         }
     }
 }
 
 /// Picks one of about `count` occurrences of a frequent event. The first occurrences are rarely picked, because they
 /// belong to the bootstrap.
-fn nth_event(rng: &mut Sampler, count: u64) -> u32 {
+fn pick_nth_event(rng: &mut Sampler, count: u64) -> u32 {
     (if rng.one_in(6) { rng.log_uniform(1, count * 4) } else { rng.range(count / 5, count) }) as u32
 }
 
@@ -207,14 +217,19 @@ fn crash_mid_step(rng: &mut Sampler, run: Nanos) -> Line {
         index: None,
         view: None,
         peer: None,
-        nth: if event == EventKind::Outputs { nth_event(rng, 1500) } else { rng.log_uniform(1, 30) as u32 },
+        nth: if event == EventKind::Outputs { pick_nth_event(rng, 1500) } else { rng.log_uniform(1, 30) as u32 },
         before: rng.coin(),
         delay: if rng.one_in(4) { Nanos(rng.log_uniform_nanos(10_000, 10_000_000)) } else { Nanos::ZERO },
     };
     let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
-        action: Crash { node: Target::It, power: Power(rng.coin()), restart_after: downtime }.into(),
+        action: Crash {
+            node: Target::TriggeringMember,
+            crash_kind: CrashKind::power_loss_if(rng.coin()),
+            restart_after: downtime,
+        }
+        .into(),
     }
 }
 
@@ -226,14 +241,15 @@ fn power_loss_mid_write(rng: &mut Sampler, scenario: &Scenario) -> Line {
         index: None,
         view: None,
         peer: None,
-        nth: nth_event(rng, 100),
+        nth: pick_nth_event(rng, 100),
         before: false,
         delay: Nanos(rng.log_uniform_nanos(1_000, scenario.disk.latency.1.0)),
     };
     let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
-        action: Crash { node: Target::It, power: Power(true), restart_after: downtime }.into(),
+        action: Crash { node: Target::TriggeringMember, crash_kind: CrashKind::PowerLoss, restart_after: downtime }
+            .into(),
     }
 }
 
@@ -253,13 +269,14 @@ fn power_loss_mid_snapshot(rng: &mut Sampler, scenario: &Scenario) -> Line {
     let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
-        action: Crash { node: Target::It, power: Power(true), restart_after: downtime }.into(),
+        action: Crash { node: Target::TriggeringMember, crash_kind: CrashKind::PowerLoss, restart_after: downtime }
+            .into(),
     }
 }
 
 /// Several leaders in a row fail in the middle of a broadcast, and come back later. Each can leave a different batch at
 /// the same index, held by few members. This is why phase 1 must pick the batch of the highest view.
-pub(super) fn interrupted_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn interrupt_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let mut nth = 0;
     for _ in 0..rng.range(2, 8) {
@@ -276,9 +293,14 @@ pub(super) fn interrupted_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
         };
         let duration = Some(Nanos(rng.log_uniform_nanos(timeout, timeout * 4)));
         let action = match rng.range(0, 3) {
-            0 => Crash { node: Target::It, power: Power(rng.coin()), restart_after: duration }.into(),
-            1 => Pause { node: Target::It, fault_duration: duration.into() }.into(),
-            _ => Isolate { node: Target::It, fault_duration: duration.into() }.into(),
+            0 => Crash {
+                node: Target::TriggeringMember,
+                crash_kind: CrashKind::power_loss_if(rng.coin()),
+                restart_after: duration,
+            }
+            .into(),
+            1 => Pause { node: Target::TriggeringMember, fault_duration: duration.into() }.into(),
+            _ => Isolate { node: Target::TriggeringMember, fault_duration: duration.into() }.into(),
         };
         scenario.plan.push(Line { condition: Condition::Event(trigger), action });
     }
@@ -286,7 +308,7 @@ pub(super) fn interrupted_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// The `Accept` messages for one index are late, and the leader is cut off once a later index is chosen. The next
 /// leader must fill the gap, while the old one still has a batch there, and clients that wait for it.
-pub(super) fn gap(rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn add_log_gap(rng: &mut Sampler, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let index = rng.range(4, 12);
     let effect = Delivery::Delay(Nanos(rng.log_uniform_nanos(timeout * 2, timeout * 4)));
@@ -305,7 +327,7 @@ pub(super) fn gap(rng: &mut Sampler, scenario: &mut Scenario) {
     }
     let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout * 2, timeout * 3))).into();
     let condition = when(NodeSelector::Any, EventKind::Chooses, Some(index + 1), 1, 0);
-    scenario.plan.push(Line { condition, action: Isolate { node: Target::It, fault_duration }.into() });
+    scenario.plan.push(Line { condition, action: Isolate { node: Target::TriggeringMember, fault_duration }.into() });
 }
 
 /// Sometimes wipes the disk of a non-stable member. That member never votes again.
@@ -322,10 +344,10 @@ pub(super) fn wipe_non_stable_member(rng: &mut Sampler, scenario: &mut Scenario)
 
 /// Sometimes makes one member's disk lie about syncs until a power loss. This happens once or twice in the run. A
 /// member's disk may lie only if every phase 1 quorum intersects every phase 2 quorum in some other member.
-pub(super) fn lying_disk(rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn add_lying_disk(rng: &mut Sampler, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    if !has_honest_intersection(&configuration, NodeSet::EMPTY.with(node)) || rng.one_in(4) {
+    if !quorums_share_reliable_disk(&configuration, NodeSet::EMPTY.with(node)) || rng.one_in(4) {
         return;
     }
     let timeout = scenario.cluster.options.election_timeout.0;
@@ -333,8 +355,9 @@ pub(super) fn lying_disk(rng: &mut Sampler, scenario: &mut Scenario) {
         let lie_at = rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
         let power_loss_at = (lie_at + rng.log_uniform_nanos(Nanos::millis(1).0, timeout * 8)).min(scenario.run.0);
         let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, timeout * 4)));
-        let crash = Crash { node: Target::Node(node), power: Power(true), restart_after: downtime }.into();
-        let lie = Lie { node: Target::Node(node) }.into();
+        let crash =
+            Crash { node: Target::Node(node), crash_kind: CrashKind::PowerLoss, restart_after: downtime }.into();
+        let lie = FakeSyncs { node: Target::Node(node) }.into();
         for (at, action) in [(lie_at, lie), (power_loss_at, crash)] {
             scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
         }
@@ -350,7 +373,7 @@ pub(super) fn restore_old_disk_copy(rng: &mut Sampler, scenario: &mut Scenario) 
     let stable = scenario.stable_members();
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    let undetectable = has_honest_intersection(&configuration, NodeSet::only(node)) && rng.coin();
+    let undetectable = quorums_share_reliable_disk(&configuration, NodeSet::only(node)) && rng.coin();
     if rng.coin() || !undetectable && stable.contains(&node) {
         return;
     }
@@ -366,7 +389,10 @@ pub(super) fn restore_old_disk_copy(rng: &mut Sampler, scenario: &mut Scenario) 
     for _ in 0..if undetectable { 0 } else { rng.range(1, 3) } {
         at += gap(rng);
         let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(50).0)));
-        add_line(at, Crash { node: target, power: Power(rng.coin()), restart_after: downtime }.into());
+        add_line(
+            at,
+            Crash { node: target, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: downtime }.into(),
+        );
     }
     add_line(at + Nanos::millis(60).0 + gap(rng), RestoreDisk { node: target }.into());
 }
@@ -374,7 +400,7 @@ pub(super) fn restore_old_disk_copy(rng: &mut Sampler, scenario: &mut Scenario) 
 /// Adds more corruption than the protocol promises to survive, on any member. The corruption is detected soon after.
 /// The run then continues, to see whether a member serves wrong data.
 pub(super) fn exceed_fault_budget(rng: &mut Sampler, scenario: &mut Scenario) {
-    scenario.disk.has_unlimited_damage = true;
+    scenario.disk.has_unlimited_corruption = true;
     scenario.liveness = Liveness::Off;
     for _ in 0..rng.range(2, 8) {
         if rng.one_in(5) {
@@ -384,12 +410,13 @@ pub(super) fn exceed_fault_budget(rng: &mut Sampler, scenario: &mut Scenario) {
                 .plan
                 .push(Line { condition: Condition::At(at), action: WipeDisk { node: Target::Node(node) }.into() });
         } else {
-            rot(rng, scenario);
+            add_bit_rot(rng, scenario);
         }
     }
     if rng.coin() {
         let at = Time(rng.uniform_nanos(scenario.run.0 / 2, scenario.run.0 * 9 / 10));
-        let action = CrashAll { power: Power(rng.coin()), restart_after: Some(Nanos::millis(5)) }.into();
+        let action =
+            CrashAll { crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: Some(Nanos::millis(5)) }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
 }
@@ -397,7 +424,7 @@ pub(super) fn exceed_fault_budget(rng: &mut Sampler, scenario: &mut Scenario) {
 /// Makes leaders fail repeatedly, and delivers every message of one kind twice. The second copy is delayed by about the
 /// length of a failover. If a member did not check which request a reply belongs to, it would mistake such a copy for
 /// the reply to another request.
-pub(super) fn late_replies(rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn add_late_replies(rng: &mut Sampler, scenario: &mut Scenario) {
     use MessageKind::{Accepted, Chosen, Entries, HeartbeatAck, HighWater, PreVoteReply, Promise, Reject};
     let kind = *rng.pick(&[
         Accepted,
@@ -424,7 +451,7 @@ pub(super) fn late_replies(rng: &mut Sampler, scenario: &mut Scenario) {
     });
     if scenario.cluster.nodes > 1 {
         scenario.run = scenario.run.max(Nanos(timeout * 10));
-        interrupted_leaders(rng, scenario);
+        interrupt_leaders(rng, scenario);
     }
 }
 
@@ -438,24 +465,26 @@ pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
     let at = Time(rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
     let crash_at = at + Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(50).0));
     let corruption = *rng.pick(&[
-        Corruption::Whole,
+        Corruption::RandomBytes,
         Corruption::Zero,
         Corruption::Unreadable,
         Corruption::Misdirected,
-        Corruption::Older,
+        Corruption::OlderVersion,
     ]);
-    let rot = Rot { node, part: BitRotPart::Segment, index: None, damage: corruption }.into();
+    let rot = BitRot { node, part: BitRotPart::Segment, index: None, corruption }.into();
     let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
-    for (at, action) in
-        [(at, rot), (crash_at, Crash { node, power: Power(rng.coin()), restart_after: downtime }.into())]
-    {
+    for (at, action) in [
+        (at, rot),
+        (crash_at, Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: downtime }.into()),
+    ] {
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
     if corruption == Corruption::Unreadable && rng.coin() {
         let at = Time(rng.uniform_nanos(crash_at.0.min(scenario.run.0), scenario.run.0));
-        for action in
-            [MakeReadable { node }.into(), Crash { node, power: Power(rng.coin()), restart_after: downtime }.into()]
-        {
+        for action in [
+            MakeReadable { node }.into(),
+            Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: downtime }.into(),
+        ] {
             scenario.plan.push(Line { condition: Condition::At(at), action });
         }
     }
@@ -463,23 +492,23 @@ pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// Corrupts parts of a node's disk. The corruption is found by the scrubber, or by recovery after a crash that follows
 /// soon.
-fn rot(rng: &mut Sampler, scenario: &mut Scenario) {
+fn add_bit_rot(rng: &mut Sampler, scenario: &mut Scenario) {
     use BitRotPart::{Body, Identity, Slot, Snapshot};
-    use Corruption::{Bit, Misdirected, Older, Unreadable, Whole, Zero};
+    use Corruption::{Bit, Misdirected, OlderVersion, RandomBytes, Unreadable, Zero};
     let node = Target::Node(NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
     let crash_at = at + Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(50).0));
     for _ in 0..rng.log_uniform(1, 6) {
         let part = *rng.pick(&[Body, Body, Body, Slot, Identity, Snapshot]);
-        let corruption = *rng.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable, Older]);
+        let corruption = *rng.pick(&[Bit, Bit, RandomBytes, Zero, Misdirected, Unreadable, OlderVersion]);
         let index = if matches!(part, Body | Slot) && rng.coin() { Some(Index(rng.log_uniform(1, 64))) } else { None };
-        let action = Rot { node, part, index, damage: corruption }.into();
+        let action = BitRot { node, part, index, corruption }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
     if scenario.cluster.options.scrub_pause != Nanos::ZERO && rng.coin() {
         return;
     }
     let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
-    let action = Crash { node, power: Power(rng.coin()), restart_after: downtime }.into();
+    let action = Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: downtime }.into();
     scenario.plan.push(Line { condition: Condition::At(crash_at), action });
 }

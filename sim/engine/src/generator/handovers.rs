@@ -5,23 +5,26 @@ use super::sampler::Sampler;
 use crate::scenario::{
     Action, Condition, Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Percent, Scenario,
     Target, Trigger,
-    faults::{BitRotPart, Blocked, Corruption, Crash, FillDisk, Partition, Pause, Power, Rot, Sides, Transfer},
+    faults::{
+        BitRot, BitRotPart, Blocked, Corruption, Crash, CrashKind, FillDisk, Partition, PartitionGroups, Pause,
+        Transfer,
+    },
 };
 use iosdb_core::{Nanos, NodeId, Time};
 
 /// Adds transfers in one of the circumstances that this module covers. An unreachable old leader is most dangerous if
 /// leaders serve reads under a lease, so clusters with leader leases get that case most often.
-pub(super) fn handovers(rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn add_handovers(rng: &mut Sampler, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
         return;
     }
     if scenario.cluster.lease.is_some() && !rng.one_in(4) {
-        return unreachable_old_leaders(rng, scenario);
+        return hand_over_from_unreachable(rng, scenario);
     }
     match rng.range(0, 4) {
-        0..=2 => corrupted_successor(rng, scenario),
-        3 => blocked_quorum(rng, scenario),
-        _ => unreachable_old_leaders(rng, scenario),
+        0..=2 => hand_over_to_corrupted_member(rng, scenario),
+        3 => hand_over_without_quorum(rng, scenario),
+        _ => hand_over_from_unreachable(rng, scenario),
     }
 }
 
@@ -35,7 +38,7 @@ fn plan_at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
 
 /// A member loses its snapshot or part of its log and restarts. Leadership is then transferred to that member while
 /// the member is being repaired. The repair takes long, because the replies of the other members are delayed.
-fn corrupted_successor(rng: &mut Sampler, scenario: &mut Scenario) {
+fn hand_over_to_corrupted_member(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let successor = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -54,12 +57,12 @@ fn corrupted_successor(rng: &mut Sampler, scenario: &mut Scenario) {
     for _ in 0..rng.range(1, 4) {
         let mut time = rng.uniform_nanos(run / 8, run * 7 / 8);
         let part = *rng.pick(&[BitRotPart::Snapshot, BitRotPart::Snapshot, BitRotPart::Segment]);
-        plan_at(scenario, time, Rot { node, part, index: None, damage: Corruption::Whole });
+        plan_at(scenario, time, BitRot { node, part, index: None, corruption: Corruption::RandomBytes });
         let restart_after = rng.log_uniform_nanos(50_000, Nanos::millis(5).0);
         plan_at(
             scenario,
             time + 1_000,
-            Crash { node, power: Power(rng.coin()), restart_after: Some(Nanos(restart_after)) },
+            Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: Some(Nanos(restart_after)) },
         );
         time += restart_after;
         for _ in 0..rng.range(4, 12) {
@@ -71,7 +74,7 @@ fn corrupted_successor(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// The disks of some members accept no writes, so that proposals cannot be chosen. These members still respond to
 /// heartbeats, and the leader is asked to hand over.
-fn blocked_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
+fn hand_over_without_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let nodes = scenario.cluster.members();
@@ -94,7 +97,7 @@ fn blocked_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
 /// Leaders are asked to hand over. Within milliseconds after a handover, the old leader is paused or cut off from the
 /// other members. If there are several clients, one client stays on the old leader's side of the partition, and can
 /// still read from the old leader.
-fn unreachable_old_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
+fn hand_over_from_unreachable(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let nodes = scenario.cluster.members();
@@ -113,9 +116,10 @@ fn unreachable_old_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
         }
         let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout / 4, timeout * 4)));
         let action = match rng.one_in(3) {
-            true => Pause { node: Target::It, fault_duration: fault_duration.into() }.into(),
+            true => Pause { node: Target::TriggeringMember, fault_duration: fault_duration.into() }.into(),
             false => {
-                Partition { sides: Sides::new(groups, rng.one_in(4)), fault_duration: fault_duration.into() }.into()
+                Partition { sides: PartitionGroups::new(groups, rng.one_in(4)), fault_duration: fault_duration.into() }
+                    .into()
             }
         };
         let delay = if rng.coin() { Nanos::ZERO } else { Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(8).0)) };
@@ -146,11 +150,11 @@ mod tests {
     #[ignore = "nightly"]
     fn each_transfer_coverage_point_is_reached() {
         check_coverage_points(
-            corrupted_successor,
+            hand_over_to_corrupted_member,
             &[(CoveragePoint::TransferToIncomplete, 4), (CoveragePoint::TransferToStateless, 4)],
         );
-        check_coverage_points(blocked_quorum, &[(CoveragePoint::TransferWithoutQuorum, 12)]);
+        check_coverage_points(hand_over_without_quorum, &[(CoveragePoint::TransferWithoutQuorum, 12)]);
         // The coverage point needs a leader lease, which only one seed in seven has.
-        check_coverage_points_in(500, unreachable_old_leaders, &[(CoveragePoint::TransferFromUnreachableLeader, 4)]);
+        check_coverage_points_in(500, hand_over_from_unreachable, &[(CoveragePoint::TransferFromUnreachableLeader, 4)]);
     }
 }

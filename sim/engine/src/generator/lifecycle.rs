@@ -19,7 +19,7 @@ struct PlanWriter<'d> {
     text: String,
 }
 
-pub(super) fn lifecycle(rng: &mut Sampler, seed: u64) -> Scenario {
+pub(super) fn lifecycle_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     let size = *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]);
     let mut members = Vec::new();
     (0..size).for_each(|id| members.insert(rng.range(0, id) as usize, format!("n{id}")));
@@ -37,15 +37,15 @@ pub(super) fn lifecycle(rng: &mut Sampler, seed: u64) -> Scenario {
         writer.wipe_during_bootstrap();
     }
     for _ in u64::from(disturbs_bootstrap)..*writer.rng.pick(&[1, 1, 2]) {
-        writer.pause(500, 2000);
+        writer.advance_time(500, 2000);
         match writer.rng.range(0, 9) {
             0 => writer.rebuild_one_by_one(),
             1 => writer.old_machine_returns(),
             2 => writer.roll_back(),
-            3 => writer.fork(),
+            3 => writer.fork_from_old_copy(),
             4 => writer.clone_machine(),
             5 | 6 => writer.lose_site(),
-            7 => writer.force_all(),
+            7 => writer.force_new_cluster_on_all(),
             8 => writer.restore_backup(),
             _ => writer.change_member(),
         }
@@ -56,12 +56,12 @@ pub(super) fn lifecycle(rng: &mut Sampler, seed: u64) -> Scenario {
 }
 
 impl PlanWriter<'_> {
-    fn line(&mut self, action: impl Display) {
+    fn write_line(&mut self, action: impl Display) {
         self.text += &format!("at {}ms {action}\n", self.now);
     }
 
     /// Advances the time of the next line by `min` to `max` milliseconds.
-    fn pause(&mut self, min: u64, max: u64) {
+    fn advance_time(&mut self, min: u64, max: u64) {
         self.now += self.rng.range(min / 10, max / 10) * 10;
     }
 
@@ -77,8 +77,8 @@ impl PlanWriter<'_> {
     /// actions. Up to `pause_max` milliseconds pass after each machine.
     fn for_each_machine(&mut self, machines: &[String], action: &str, pause_max: u64) {
         for machine in machines {
-            action.split(';').for_each(|action| self.line(action.replace('@', machine)));
-            self.pause(0, pause_max);
+            action.split(';').for_each(|action| self.write_line(action.replace('@', machine)));
+            self.advance_time(0, pause_max);
         }
     }
 
@@ -89,7 +89,7 @@ impl PlanWriter<'_> {
         let fault =
             self.pick_text(&["crash @", "crash @ power", "isolate @", "crash all power"]).replace('@', &machine);
         if self.rng.coin() {
-            return self.line(format!("{fault} for={time}ms"));
+            return self.write_line(format!("{fault} for={time}ms"));
         }
         let event = self.pick_text(&["syncs", "writes", "sends Hello"]);
         let nth = self.rng.range(1, 40);
@@ -103,9 +103,9 @@ impl PlanWriter<'_> {
             let nth = self.rng.range(1, 8);
             return self.text += &format!("when {wiped} sends Hello nth={nth} wipe it\n");
         }
-        self.line(format!("isolate {late} for=1s"));
-        self.pause(300, 1200);
-        self.line(format!("wipe {wiped}"));
+        self.write_line(format!("isolate {late} for=1s"));
+        self.advance_time(300, 1200);
+        self.write_line(format!("wipe {wiped}"));
     }
 
     fn rebuild_one_by_one(&mut self) {
@@ -120,14 +120,14 @@ impl PlanWriter<'_> {
         let mut others = self.members.clone();
         others.sort();
         let old = if self.rng.coin() { others.remove(others.len() - 1) } else { others.remove(0) };
-        self.line("crash all");
+        self.write_line("crash all");
         others.push(self.spare.clone());
         others.truncate(if self.rng.one_in(3) { 1 } else { others.len() });
         let token = self.pick_text(&["", " token=1"]);
         self.for_each_machine(&others, &format!("wipe @;start @ new {}{token}", others.join(" ")), 100);
-        self.pause(1000, 5000);
-        self.line(format!("restart {old}"));
-        self.pause(1000, 2000);
+        self.advance_time(1000, 5000);
+        self.write_line(format!("restart {old}"));
+        self.advance_time(1000, 2000);
         if self.rng.one_in(3) {
             self.for_each_machine(&others, "resume @", 100);
         }
@@ -143,18 +143,18 @@ impl PlanWriter<'_> {
 
     /// A member is restored from an old copy of its disk. It can then reach only a minority that was cut off while the
     /// member made the writes that it has now lost.
-    fn fork(&mut self) {
+    fn fork_from_old_copy(&mut self) {
         if self.members.len() < 3 {
             return self.roll_back();
         }
         let victim = self.members[0].clone();
         let minority = self.members[1..=self.members.len() / 2].join(" ");
-        self.line(format!("partition {minority} | rest"));
-        self.line(format!("copy {victim}"));
-        self.pause(1500, 2500);
+        self.write_line(format!("partition {minority} | rest"));
+        self.write_line(format!("copy {victim}"));
+        self.advance_time(1500, 2500);
         self.for_each_machine(&[victim], &format!("crash @;heal;partition @ {minority} | rest;restore @;restart @"), 0);
-        self.pause(3000, 6000);
-        self.line("heal");
+        self.advance_time(3000, 6000);
+        self.write_line("heal");
     }
 
     fn clone_machine(&mut self) {
@@ -166,50 +166,50 @@ impl PlanWriter<'_> {
         ]);
         let original = self.any_member();
         self.for_each_machine(&[original], &action.replace('#', &self.spare), 0);
-        self.pause(1000, 5000);
+        self.advance_time(1000, 5000);
     }
 
     fn lose_site(&mut self) {
         let members = self.members.clone();
         let (survivors, lost) = members.split_at(self.rng.range(1, members.len().div_ceil(2) as u64) as usize);
         match self.rng.coin() {
-            true => self.line(format!("partition {} | rest", survivors.join(" "))),
+            true => self.write_line(format!("partition {} | rest", survivors.join(" "))),
             false => self.for_each_machine(lost, "crash @ power", 0),
         }
-        self.pause(0, 1500);
+        self.advance_time(0, 1500);
         let action = self.pick_text(&["takeover @", "start @ new force"]);
         let count = if self.rng.one_in(4) { survivors.len() } else { 1 };
         self.for_each_machine(&survivors[..count], action, 0);
         let crash_max = *self.rng.pick(&[80, 2000]);
-        self.pause(LISTEN_MILLIS, LISTEN_MILLIS + crash_max);
+        self.advance_time(LISTEN_MILLIS, LISTEN_MILLIS + crash_max);
         if self.rng.coin() {
             self.for_each_machine(&survivors[..1], "crash @ power for=100ms", 0);
         }
-        self.pause(500, 1500);
-        self.line("heal");
+        self.advance_time(500, 1500);
+        self.write_line("heal");
         self.for_each_machine(lost, "restart @", 300);
         if self.rng.one_in(4) {
-            self.pause(1000, 2000);
+            self.advance_time(1000, 2000);
             self.for_each_machine(lost, "resume @", 300);
         }
     }
 
-    fn force_all(&mut self) {
+    fn force_new_cluster_on_all(&mut self) {
         if self.rng.coin() {
-            self.line("crash all");
+            self.write_line("crash all");
         }
         let pause_max = *self.rng.pick(&[0, 500, 4000]);
         self.for_each_machine(&self.members.clone(), "start @ new force", pause_max);
-        self.pause(LISTEN_MILLIS, 4000);
+        self.advance_time(LISTEN_MILLIS, 4000);
     }
 
     fn restore_backup(&mut self) {
         let source = self.any_member();
-        self.line(format!("backup {source}"));
+        self.write_line(format!("backup {source}"));
         for _ in 0..self.rng.range(1, 2) {
-            self.pause(1500, 2500);
+            self.advance_time(1500, 2500);
             match self.rng.one_in(3) {
-                true => self.line(format!("unpack {source}")),
+                true => self.write_line(format!("unpack {source}")),
                 false => self.for_each_machine(&self.members.clone(), "unpack @", 300),
             }
         }
@@ -223,7 +223,7 @@ impl PlanWriter<'_> {
         let action =
             self.pick_text(&["add #;start # existing token=2", "start # existing;add #", "wipe @;start @ auto"]);
         self.for_each_machine(&[machine], &action.replace('#', &spare), 0);
-        self.pause(500, 3000);
+        self.advance_time(500, 3000);
         if self.rng.one_in(3) {
             let initial_member = self.any_member();
             self.for_each_machine(&[initial_member], "wipe @;start @ new @", 0);

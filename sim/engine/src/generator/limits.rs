@@ -65,7 +65,7 @@ mod tests {
     use super::*;
     use crate::{
         coverage::{
-            limits::{COUNT, covered, names},
+            limits::{COUNT, covered_positions, names},
             lowered::LOWERED,
         },
         generator::{Profile, generate},
@@ -136,7 +136,7 @@ mod tests {
     fn seeds_cover_limits_of_all_numeric_settings() {
         let mut runs = [0; COUNT];
         (0..6000).for_each(|seed| {
-            covered(&generate(&Default::default(), Profile::Service, seed)).for_each(|limit| runs[limit] += 1)
+            covered_positions(&generate(&Default::default(), Profile::Service, seed)).for_each(|limit| runs[limit] += 1)
         });
         // The largest cluster is costly, so only one seed in 400 has it.
         let runs_min = |name: &str| if name == format!("nodes={NODES_MAX}") { 7 } else { 21 };

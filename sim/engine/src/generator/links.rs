@@ -4,14 +4,14 @@
 use super::sampler::Sampler;
 use crate::scenario::{
     Action, Cluster, Endpoint, FaultDuration, Flap, Order, RankedBy, Scenario,
-    faults::{Clog, Cut, Isolate, Partition, Rerank, Sides},
+    faults::{Clog, Cut, Isolate, Partition, PartitionGroups, Rerank},
 };
 use iosdb_core::{Nanos, NodeId, Time};
 
 /// Generates a partition. With probability 1/16 it has no end of its own: it lasts until the liveness phase, the final
 /// phase of a run, which heals only the links among the scenario's stable members. Any other partition is temporary,
 /// and with probability 1/4 it occurs several times.
-pub(crate) fn partition(rng: &mut Sampler, nodes: u8, duration: Nanos) -> Action {
+pub(crate) fn generate_partition(rng: &mut Sampler, nodes: u8, duration: Nanos) -> Action {
     let fault_duration = fault_duration(rng, duration);
     let mut endpoints: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
     for last in (1..endpoints.len()).rev() {
@@ -25,13 +25,13 @@ pub(crate) fn partition(rng: &mut Sampler, nodes: u8, duration: Nanos) -> Action
             let middle = endpoints.len() / 2;
             endpoints.pop();
             let right = endpoints.split_off(middle);
-            Partition { sides: Sides::new(vec![endpoints, right], false), fault_duration }.into()
+            Partition { sides: PartitionGroups::new(vec![endpoints, right], false), fault_duration }.into()
         }
         3 if nodes >= 4 => Cut { links: links_outside_ring(rng, &endpoints), fault_duration }.into(),
         4..=5 => Cut { links: any_links(rng, &endpoints), fault_duration }.into(),
         shape => {
             let right = endpoints.split_off(rng.range(1, u64::from(nodes) - 1) as usize);
-            Partition { sides: Sides::new(vec![endpoints, right], shape == 8), fault_duration }.into()
+            Partition { sides: PartitionGroups::new(vec![endpoints, right], shape == 8), fault_duration }.into()
         }
     }
 }
@@ -82,7 +82,7 @@ fn pairs(endpoints: &[Endpoint]) -> impl Iterator<Item = ((usize, Endpoint), (us
 }
 
 /// Clogs a few links, or all links to or from one member. Client links can be clogged too.
-pub(crate) fn clog(rng: &mut Sampler, cluster: &Cluster, duration: Nanos) -> Action {
+pub(crate) fn generate_clog(rng: &mut Sampler, cluster: &Cluster, duration: Nanos) -> Action {
     let fault_duration = fault_duration(rng, duration);
     let mut endpoints: Vec<Endpoint> = (0..cluster.nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
     let hub = endpoints.swap_remove(rng.range(0, endpoints.len() as u64 - 1) as usize);
@@ -104,7 +104,7 @@ pub(crate) fn clog(rng: &mut Sampler, cluster: &Cluster, duration: Nanos) -> Act
 
 /// Generates the scenario's message order: either one slow link, or random message priorities. Returns the actions that
 /// change those priorities during the run, each with its time.
-pub(crate) fn order(rng: &mut Sampler, scenario: &mut Scenario) -> Vec<(Time, Action)> {
+pub(crate) fn generate_message_order(rng: &mut Sampler, scenario: &mut Scenario) -> Vec<(Time, Action)> {
     let nodes = u64::from(scenario.cluster.nodes);
     let timeout = scenario.cluster.options.election_timeout.0;
     if rng.one_in(3) {
@@ -121,6 +121,6 @@ pub(crate) fn order(rng: &mut Sampler, scenario: &mut Scenario) -> Vec<(Time, Ac
 }
 
 /// A limit on the messages in flight on a link.
-pub(crate) fn queue_capacity(rng: &mut Sampler) -> u32 {
+pub(crate) fn generate_queue_capacity(rng: &mut Sampler) -> u32 {
     rng.log_uniform(1, 64) as u32
 }

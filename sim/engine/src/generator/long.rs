@@ -4,15 +4,15 @@
 //! and than the retention of history. `n0` is never restarted, so that any memory leak accumulates there.
 
 use super::{
-    cluster::{clocks, workload},
+    cluster::{generate_clock_drifts, generate_workload},
     combinations::add,
     sampler::Sampler,
 };
 use crate::scenario::{
     Action, ClientId, Cluster, Endpoint, EtcdWorkload, Liveness, LockRequestKind, Percent, Scenario, Target, Workload,
     faults::{
-        BitRotPart, Blocked, Corruption, Crash, CrashClient, Disconnect, FillDisk, Inspect, Isolate, Partition, Pause,
-        PauseClient, Power, Rot, Sides, Stop, Transfer,
+        BitRot, BitRotPart, Blocked, Corruption, Crash, CrashClient, CrashKind, Disconnect, FillDisk, Inspect, Isolate,
+        Partition, PartitionGroups, Pause, PauseClient, Stop, Transfer,
     },
 };
 use iosdb_core::{Nanos, NodeId};
@@ -24,7 +24,7 @@ const PERIOD: Nanos = Nanos::secs(12 * 60);
 const CLIENTS: u8 = 4;
 const ETCD_CLIENTS: u8 = 2;
 
-pub(super) fn long(rng: &mut Sampler, seed: u64) -> Scenario {
+pub(super) fn long_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     let mut cluster = Cluster { nodes: *rng.pick(&[3, 3, 3, 3, 5]), clients: CLIENTS, ..Cluster::default() };
     // Only sizes are lowered, so that the log and the history are compacted as those of a busy cluster are.
     cluster.options.snapshot_interval = rng.range(100, 300);
@@ -32,18 +32,18 @@ pub(super) fn long(rng: &mut Sampler, seed: u64) -> Scenario {
     cluster.history_bytes = 32 << 10;
     let mut scenario = Scenario {
         seed,
-        clocks: clocks(rng, cluster.nodes),
-        workload: clients(rng, &cluster),
+        clocks: generate_clock_drifts(rng, cluster.nodes),
+        workload: generate_long_workload(rng, &cluster),
         cluster,
         run: PERIOD.times(BURSTS),
         // Long enough for every session to expire.
-        liveness: Liveness::Core { nodes: Vec::new(), within: Nanos::secs(300) },
+        liveness: Liveness::StableMembers { nodes: Vec::new(), within: Nanos::secs(300) },
         ..Scenario::default()
     };
     for burst in 0..BURSTS {
         for within in [BURST, BURST, PERIOD] {
             let at = PERIOD.0 * burst + rng.uniform_nanos(Nanos::secs(1).0, within.0 * 3 / 4);
-            let fault = short_fault(rng, &scenario.cluster);
+            let fault = generate_short_fault(rng, &scenario.cluster);
             add(&mut scenario, at, fault);
         }
     }
@@ -51,7 +51,7 @@ pub(super) fn long(rng: &mut Sampler, seed: u64) -> Scenario {
     scenario
 }
 
-fn clients(rng: &mut Sampler, cluster: &Cluster) -> Workload {
+fn generate_long_workload(rng: &mut Sampler, cluster: &Cluster) -> Workload {
     let ops = rng.range(1000, 2000);
     let think = Nanos::millis(BURST.0 * BURSTS * 2 * u64::from(CLIENTS) / ops / 1_000_000);
     Workload {
@@ -60,11 +60,11 @@ fn clients(rng: &mut Sampler, cluster: &Cluster) -> Workload {
         keys: rng.range(200, 400) as u32,
         reads: Percent(30),
         stale: Percent(30),
-        think: (Nanos::ZERO, think),
+        think_time: (Nanos::ZERO, think),
         in_flight: 1,
         watches: 1,
         lockers: rng.range(0, 2) as u8,
-        claim: *rng.pick(&[LockRequestKind::Lock, LockRequestKind::Election, LockRequestKind::Contender]),
+        lock_kind: *rng.pick(&[LockRequestKind::Lock, LockRequestKind::Election, LockRequestKind::Contender]),
         // Some holders refresh their lease for the whole hour.
         lease: *rng.pick(&[Nanos::ZERO, Nanos::ZERO, Nanos::secs(60)]),
         users: rng.coin(),
@@ -78,17 +78,17 @@ fn clients(rng: &mut Sampler, cluster: &Cluster) -> Workload {
             buffer_bytes: 256,
             ..EtcdWorkload::default()
         },
-        ..workload(rng, cluster, BURST, ops)
+        ..generate_workload(rng, cluster, BURST, ops)
     }
 }
 
-fn short_fault(rng: &mut Sampler, cluster: &Cluster) -> Action {
+fn generate_short_fault(rng: &mut Sampler, cluster: &Cluster) -> Action {
     let duration = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(100).0, Nanos::secs(10).0)));
     let node = Target::Node(NodeId(rng.range(1, u64::from(cluster.nodes) - 1) as u8));
     match rng.range(0, 7) {
-        0 | 1 => Crash { node, power: Power(rng.coin()), restart_after: duration }.into(),
+        0 | 1 => Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: duration }.into(),
         2 => Stop { node, restart_after: duration }.into(),
-        3 => Rot { node, part: BitRotPart::Body, index: None, damage: Corruption::Bit }.into(),
+        3 => BitRot { node, part: BitRotPart::Body, index: None, corruption: Corruption::Bit }.into(),
         4 => Isolate { node: rng.fault_target(cluster.nodes), fault_duration: duration.into() }.into(),
         5 => Pause { node: rng.fault_target(cluster.nodes), fault_duration: duration.into() }.into(),
         6 => Transfer { node: Target::Leader, to: None }.into(),
@@ -114,6 +114,6 @@ fn outlast_lifetimes(rng: &mut Sampler, scenario: &mut Scenario) {
     // two outages begins while requests are in progress.
     let outage = if rng.one_in(4) { PERIOD } else { scenario.cluster.options.durations.local_rights + BURST };
     let alone = scenario.cluster.members().into_iter().map(|id| vec![Endpoint::Node(id)]).collect();
-    let partition = Partition { sides: Sides::new(alone, false), fault_duration: Some(outage).into() };
+    let partition = Partition { sides: PartitionGroups::new(alone, false), fault_duration: Some(outage).into() };
     add(scenario, in_a_burst(rng) - outage.0, partition);
 }

@@ -8,7 +8,7 @@ use crate::{
     scenario::{
         Action, ClientId, Cluster, Command, Delivery, Endpoint, GatewayLimits, Order, Override, Percent, Scenario,
         Target,
-        faults::{CloseClient, CrashClient, Inspect, Isolate, Partition, Pause, PauseClient, Sides},
+        faults::{CloseClient, CrashClient, Inspect, Isolate, Partition, PartitionGroups, Pause, PauseClient},
         fields::Record,
     },
 };
@@ -120,7 +120,7 @@ fn add_faults_that_reach_limits(rng: &mut Sampler, scenario: &mut Scenario) {
     let default = Limits::DEFAULT;
     let run = scenario.run.0;
     if has_fast_links(scenario) && scenario.cluster.initial_members().len() >= 3 && !rng.one_in(4) {
-        lagging_minority(rng, scenario);
+        add_lagging_minority(rng, scenario);
     }
     if limits.sessions < default.sessions {
         abandon_sessions(rng, scenario);
@@ -133,7 +133,7 @@ fn add_faults_that_reach_limits(rng: &mut Sampler, scenario: &mut Scenario) {
         lose_responses(rng, scenario);
     }
     if limits.snapshot_reads < default.snapshot_reads && may_lose_messages {
-        concurrent_backups(rng, scenario);
+        add_concurrent_backups(rng, scenario);
     }
     if limits.slow_client_bytes < default.slow_client_bytes {
         // The client stops reading responses while its read requests are in flight.
@@ -174,14 +174,14 @@ fn close_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
 /// A minority is cut off, and falls behind. Then one of two things happens:
 /// - The partition heals in one direction first, so the minority hears of new entries before it can fetch old ones.
 /// - The partition heals while the leader is paused, so a member of the minority may become a candidate.
-fn lagging_minority(rng: &mut Sampler, scenario: &mut Scenario) {
+fn add_lagging_minority(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let members = scenario.cluster.initial_members();
     let (minority, majority) = members.split_at((members.len() - 1) / 2);
     let groups = [minority, majority].map(|group| group.iter().copied().map(Endpoint::Node).collect()).to_vec();
     let partition = |oneway, duration| Partition {
-        sides: Sides::new(groups.clone(), oneway),
+        sides: PartitionGroups::new(groups.clone(), oneway),
         fault_duration: Some(Nanos(duration)).into(),
     };
     let at = rng.uniform_nanos(run / 20, run / 3);
@@ -198,7 +198,7 @@ fn lagging_minority(rng: &mut Sampler, scenario: &mut Scenario) {
 /// Two backups read the leader's snapshot at the same time. Each of the three [`Inspect`] faults starts a backup. The
 /// first backup only makes the leader take the snapshot, and the other two overlap. The leader is isolated meanwhile,
 /// so that no new entry makes the snapshot too old.
-fn concurrent_backups(rng: &mut Sampler, scenario: &mut Scenario) {
+fn add_concurrent_backups(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let at = rng.uniform_nanos(run / 2, run * 3 / 4);
@@ -212,7 +212,7 @@ fn concurrent_backups(rng: &mut Sampler, scenario: &mut Scenario) {
 fn lose_responses(rng: &mut Sampler, scenario: &mut Scenario) {
     let members = scenario.cluster.members().into_iter().map(Endpoint::Node).collect();
     let clients = (0..scenario.cluster.clients).map(Endpoint::Client).collect();
-    let sides = Sides::new(vec![members, clients], true);
+    let sides = PartitionGroups::new(vec![members, clients], true);
     let run = scenario.run.0;
     let fault_duration = Some(Nanos(run / 16)).into();
     add(scenario, rng.uniform_nanos(run / 8, run * 3 / 4), Partition { sides, fault_duration });
@@ -221,7 +221,7 @@ fn lose_responses(rng: &mut Sampler, scenario: &mut Scenario) {
 /// Stops clients from retrying, and from asking for the progress of their watches. Such requests would hide a bug in
 /// which a member forgets a read or a watch when it reaches a limit.
 fn remove_retries(rng: &mut Sampler, scenario: &mut Scenario) {
-    rare::long_timeouts(rng, scenario);
+    rare::set_long_timeouts(rng, scenario);
     scenario.workload.watches = scenario.workload.watches.max(2);
 }
 

@@ -43,24 +43,27 @@ use crate::{
     scenario::{Action, Cluster, Liveness, Order, Reach, Scenario, Workload},
     world::workload::Registry,
 };
-use changes::changes;
-use cluster::{clocks, cluster, disk, has_default_modes, links, pipeline, workload};
-use contested_index::contested_index;
-use faults::{
-    corrupt_segment, exceed_fault_budget, gap, late_replies, lease, liveness, lying_disk, plan, restore_old_disk_copy,
-    wipe_non_stable_member,
+use changes::add_changes;
+use cluster::{
+    enable_pipelining, generate_clock_drifts, generate_cluster, generate_disk, generate_links, generate_workload,
+    has_default_modes,
 };
-use handovers::handovers;
+use contested_index::add_contested_index;
+use faults::{
+    add_late_replies, add_log_gap, add_lying_disk, add_random_faults, corrupt_segment, enable_lease,
+    exceed_fault_budget, generate_liveness, restore_old_disk_copy, wipe_non_stable_member,
+};
+use handovers::add_handovers;
 use iosdb_core::{Nanos, Participant};
-use links::queue_capacity;
-use overload::{add_burst, overloaded};
-use points::faults_at_points;
+use links::generate_queue_capacity;
+use overload::{add_burst, overloaded_scenario};
+use points::plan_faults_at_points;
 pub use profile::Profile;
 use rare::add_rare_fault;
-use repairs::repairs;
+use repairs::add_repairs;
 pub(crate) use sampler::Sampler;
 use sampler::Substream;
-use spared_core::spared_core;
+use spared_core::spare_stable_members;
 
 /// One seed out of this many has the default settings, unless its cluster is built for overload.
 const DEFAULT_SETTINGS_ONE_IN: u64 = 12;
@@ -78,7 +81,7 @@ const SLOW_BACKOFF: Nanos = Nanos::millis(50);
 /// The scenario of a seed. It depends on `registry`, because some faults are aimed at the events of a dry run.
 pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     let profile = profile.of_seed(seed);
-    let mut scenario = without_roles(registry, profile, seed);
+    let mut scenario = scenario_without_roles(registry, profile, seed);
     let roles_rng = &mut Sampler::substream(seed, Substream::Roles);
     let is_ordinary = profile == Profile::Protocol || profile == Profile::Service;
     if (profile == Profile::Sites || is_ordinary && roles_rng.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
@@ -91,27 +94,27 @@ pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     Scenario { is_generated: true, ..scenario }
 }
 
-fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
+fn scenario_without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     let mut rng = Sampler::new(seed);
     match profile {
-        Profile::Sites => sites(registry, &mut rng, seed),
-        Profile::Mixed => without_roles(registry, profile.of_seed(seed), seed),
+        Profile::Sites => sites_scenario(registry, &mut rng, seed),
+        Profile::Mixed => scenario_without_roles(registry, profile.of_seed(seed), seed),
         Profile::Protocol => {
-            let mut scenario = protocol::protocol(registry, &mut rng, seed);
+            let mut scenario = protocol::protocol_scenario(registry, &mut rng, seed);
             scenario.cluster.is_varied = is_varied(seed);
             scenario
         }
         Profile::Service if Sampler::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
-            slow::slow_cluster(&mut rng, seed)
+            slow::slow_scenario(&mut rng, seed)
         }
-        Profile::Lifecycle => lifecycle::lifecycle(&mut rng, seed),
-        Profile::Long => long::long(&mut rng, seed),
-        Profile::Slow => slow::slow_cluster(&mut rng, seed),
+        Profile::Lifecycle => lifecycle::lifecycle_scenario(&mut rng, seed),
+        Profile::Long => long::long_scenario(&mut rng, seed),
+        Profile::Slow => slow::slow_scenario(&mut rng, seed),
         Profile::Service => {
             let scenario = swarm_or_overload(registry, &mut rng, seed, false);
-            Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && rng.one_in(3), ..scenario }
+            Scenario { has_calm_phase: allows_calm_phase(&scenario) && rng.one_in(3), ..scenario }
         }
-        Profile::Failover => protocol::timed_failovers(registry, &mut rng, seed),
+        Profile::Failover => protocol::failover_scenario(registry, &mut rng, seed),
         Profile::Beyond => {
             let mut scenario = swarm_or_overload(registry, &mut rng, seed, false);
             exceed_fault_budget(&mut rng, &mut scenario);
@@ -119,9 +122,9 @@ fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
         }
         Profile::Overload => swarm_or_overload(registry, &mut rng, seed, true),
         Profile::Calm => {
-            let cluster = cluster(&mut rng, seed);
+            let cluster = generate_cluster(&mut rng, seed);
             let run = Scenario::default().run;
-            let workload = workload(&mut rng, &cluster, run, 100);
+            let workload = generate_workload(&mut rng, &cluster, run, 100);
             Scenario { cluster, workload, seed, run, ..Scenario::default() }
         }
         Profile::Perf => Scenario {
@@ -129,7 +132,7 @@ fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
             workload: Workload {
                 ops: 20_000,
                 keys: 64,
-                think: (Nanos::ZERO, Nanos::micros(100)),
+                think_time: (Nanos::ZERO, Nanos::micros(100)),
                 in_flight: 32,
                 ..Workload::default()
             },
@@ -139,18 +142,18 @@ fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     }
 }
 
-/// The profile `sites`, before it gets its roles. A third of its scenarios end with a calm stretch, because only then
+/// The profile `sites`, before it gets its roles. A third of its scenarios end with a calm phase, because only then
 /// does an oracle require that a member with the best role leads.
-fn sites(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
+fn sites_scenario(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     let is_service = rng.one_in(profile::SERVICE_ONE_IN);
     let service = is_service.then(|| swarm_or_overload(registry, rng, seed, false)).filter(roles::allows_roles);
-    let scenario = service.unwrap_or_else(|| protocol::protocol(registry, rng, seed));
-    Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && rng.one_in(3), ..scenario }
+    let scenario = service.unwrap_or_else(|| protocol::protocol_scenario(registry, rng, seed));
+    Scenario { has_calm_phase: allows_calm_phase(&scenario) && rng.one_in(3), ..scenario }
 }
 
-/// Whether the scenario may have a calm stretch, which ends a run with timed failovers and a long period without
+/// Whether the scenario may have a calm phase, which ends a run with timed failovers and a long period without
 /// faults.
-fn allows_calm_stretch(scenario: &Scenario) -> bool {
+fn allows_calm_phase(scenario: &Scenario) -> bool {
     scenario.liveness != Liveness::Off
         // After a load, the time to make progress depends on the backlog, not on election timeouts.
         && !scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)))
@@ -165,7 +168,7 @@ fn swarm_or_overload(registry: &Registry, rng: &mut Sampler, seed: u64, needs_lo
     let has_load = substream.one_in(OVERLOAD_ONE_IN) || needs_load;
     // A load comes either in a cluster that is built for it, or as a burst in any other scenario.
     let is_overloaded = has_load && substream.range(1, 6) <= if needs_load { 4 } else { 2 };
-    let mut scenario = if is_overloaded { overloaded(rng, seed) } else { swarm(registry, rng, seed) };
+    let mut scenario = if is_overloaded { overloaded_scenario(rng, seed) } else { swarm_scenario(registry, rng, seed) };
     let limits_rng = &mut Sampler::substream(seed, Substream::LoweredLimits);
     if !is_overloaded && has_default_settings(seed) {
         // Restore the default settings, because boundary values and targeted faults have changed some of them.
@@ -214,7 +217,7 @@ fn limit_reach(rng: &mut Sampler, scenario: &mut Scenario) {
 /// The kinds of faults that a seed may use.
 pub(crate) struct FaultKinds {
     /// No faults at all.
-    pub calm: bool,
+    pub is_calm: bool,
     /// The leader has a lease, which is attacked.
     pub lease: bool,
     pub links: bool,
@@ -223,17 +226,17 @@ pub(crate) struct FaultKinds {
     /// Several leaders in a row fail in the middle of a broadcast.
     pub interrupted_leaders: bool,
     /// Crashes without a power loss.
-    pub processes: bool,
+    pub process_crashes: bool,
     /// Crashes with a power loss.
-    pub power: bool,
+    pub power_losses: bool,
     pub crash_mid_step: bool,
     pub pauses: bool,
     /// Random disk operations are slow.
-    pub disks: bool,
+    pub slow_disks: bool,
     pub disk_errors: bool,
     pub full_disks: bool,
     /// Bit rot: data on a disk is corrupted.
-    pub rot: bool,
+    pub bit_rot: bool,
     /// A disk may be wiped, lie about syncs, or be replaced by an old copy.
     pub data_loss: bool,
     /// The configuration may change.
@@ -252,15 +255,19 @@ pub(crate) struct FaultKinds {
     /// Messages are delayed according to their priorities, or one link is slow.
     pub order: bool,
     /// Links have short queues.
-    pub queues: bool,
+    pub short_queues: bool,
 }
 
 /// A scenario with random settings and clients, and with a random subset of the kinds of faults.
-fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
-    let calm = rng.one_in(16);
-    let has_lease = generates_lease(rng, seed) && !has_default_settings(seed);
-    let kinds = fault_kinds(rng, if calm { Eighths::NONE } else { Eighths::SERVICE }, has_lease);
-    let mut cluster = cluster(rng, seed);
+fn swarm_scenario(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
+    let is_calm = rng.one_in(16);
+    let has_lease = decide_on_lease(rng, seed) && !has_default_settings(seed);
+    let kinds = choose_fault_kinds(
+        rng,
+        if is_calm { FaultChancesInEighths::NONE } else { FaultChancesInEighths::SERVICE },
+        has_lease,
+    );
+    let mut cluster = generate_cluster(rng, seed);
     if has_default_settings(seed) {
         cluster = cluster.with_default_settings();
         // Only a few seeds use segments of the default size. Each start scans them, which triples the cost of a run.
@@ -271,13 +278,13 @@ fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     let run = Nanos(rng.log_uniform_nanos(Nanos::millis(1000).0, Nanos::millis(2400).0));
     let ops = rng.log_uniform(25, 199);
     let mut scenario =
-        Scenario { seed, workload: workload(rng, &cluster, run, ops), run, cluster, ..Scenario::default() };
+        Scenario { seed, workload: generate_workload(rng, &cluster, run, ops), run, cluster, ..Scenario::default() };
     generate_machines(rng, &kinds, &mut scenario);
     if rng.coin() {
-        pipeline(rng, &mut scenario);
+        enable_pipelining(rng, &mut scenario);
     }
     limits::set_boundary_values(&mut Sampler::substream(seed, Substream::Limits), &mut scenario);
-    clients::add_clients(seed, calm, &mut scenario);
+    clients::add_clients(seed, is_calm, &mut scenario);
     let cluster = &mut scenario.cluster;
     let upgrade_rng = &mut Sampler::substream(seed, Substream::Upgrades);
     cluster.upgrades = upgrade_rng.one_in(8);
@@ -291,60 +298,60 @@ fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
 }
 
 /// Decides whether the cluster has leader leases. They are off by default, so a seed with the default modes has none.
-fn generates_lease(rng: &mut Sampler, seed: u64) -> bool {
+fn decide_on_lease(rng: &mut Sampler, seed: u64) -> bool {
     rng.coin() && !has_default_modes(seed)
 }
 
 /// Generates the properties of links, disks and clocks.
 fn generate_machines(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout;
-    scenario.network = links(rng, timeout, kinds.links);
-    scenario.client_network = links(rng, timeout, kinds.client_links);
-    scenario.disk = disk(rng, timeout, kinds.disks);
+    scenario.network = generate_links(rng, timeout, kinds.links);
+    scenario.client_network = generate_links(rng, timeout, kinds.client_links);
+    scenario.disk = generate_disk(rng, timeout, kinds.slow_disks);
     if kinds.clocks {
-        scenario.clocks = clocks(rng, scenario.cluster.nodes);
+        scenario.clocks = generate_clock_drifts(rng, scenario.cluster.nodes);
     }
 }
 
 /// Plans the faults and the changes of the configuration, and fits the timeouts to them.
 fn add_faults(registry: &Registry, rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     let seed = scenario.seed;
-    let calm = kinds.calm;
-    plan(rng, kinds, scenario);
+    let is_calm = kinds.is_calm;
+    add_random_faults(rng, kinds, scenario);
     extend_timeouts(scenario, kinds.slow || kinds.order);
     if kinds.lease {
-        lease(rng, scenario);
+        enable_lease(rng, scenario);
     }
-    scenario.liveness = liveness(rng, &scenario.cluster);
+    scenario.liveness = generate_liveness(rng, &scenario.cluster);
     corrupt_messages(rng, kinds, scenario);
     let mut substream = Sampler::substream(seed, Substream::NonStableMember);
     if kinds.data_loss {
         wipe_non_stable_member(&mut substream, scenario);
-        data_loss_faults(seed, scenario);
+        add_data_loss_faults(seed, scenario);
     }
-    short_queues(rng, kinds, scenario);
+    shorten_queues(rng, kinds, scenario);
     limits::keep_snapshots_short(scenario);
     match rng.range(0, 15) {
-        0 if !calm => faults_at_points(registry, rng, scenario),
-        1 | 2 if !calm => late_replies(rng, scenario),
+        0 if !is_calm => plan_faults_at_points(registry, rng, scenario),
+        1 | 2 if !is_calm => add_late_replies(rng, scenario),
         _ => {}
     }
-    if !calm {
-        targeted_faults(registry, &mut substream, seed, scenario);
+    if !is_calm {
+        add_targeted_faults(registry, &mut substream, seed, scenario);
     }
     if scenario.order != Order::Independent {
         // The `order` directive delays messages for the whole run, so heartbeats alone would fill a tiny queue.
         scenario.network.queue = scenario.network.queue.max(4);
     }
-    if kinds.changes || calm {
-        plan_changes(seed, calm, scenario);
+    if kinds.changes || is_calm {
+        plan_changes(seed, is_calm, scenario);
     }
 }
 
 /// The probabilities, in eighths, with which kinds of faults are enabled. They are kept low, because with many kinds at
 /// once a cluster hardly ever has a leader, and most faults have no effect.
 #[derive(Clone, Copy)]
-struct Eighths {
+struct FaultChancesInEighths {
     /// Crashes, power losses and partitions.
     main: u64,
     /// Faults that are aimed at the protocol or the journal, and changes of the configuration.
@@ -352,29 +359,33 @@ struct Eighths {
     other: u64,
 }
 
-impl Eighths {
+impl FaultChancesInEighths {
     const NONE: Self = Self { main: 0, targeted: 0, other: 0 };
     const SERVICE: Self = Self { main: 6, targeted: 3, other: 3 };
     const PROTOCOL: Self = Self { main: 6, targeted: 2, other: 1 };
 }
 
-fn fault_kinds(rng: &mut Sampler, Eighths { main, targeted, other }: Eighths, lease: bool) -> FaultKinds {
+fn choose_fault_kinds(
+    rng: &mut Sampler,
+    FaultChancesInEighths { main, targeted, other }: FaultChancesInEighths,
+    lease: bool,
+) -> FaultKinds {
     let mut is_on = |eighths| rng.range(1, 8) <= eighths;
     FaultKinds {
-        calm: main == 0,
+        is_calm: main == 0,
         lease,
         links: is_on(targeted),
         client_links: is_on(other),
         partitions: is_on(main),
         interrupted_leaders: is_on(targeted),
-        processes: is_on(main),
-        power: is_on(main),
+        process_crashes: is_on(main),
+        power_losses: is_on(main),
         crash_mid_step: is_on(targeted),
         pauses: is_on(other),
-        disks: is_on(other),
+        slow_disks: is_on(other),
         disk_errors: is_on(other) && is_on(4),
         full_disks: is_on(other) && is_on(4),
-        rot: is_on(targeted),
+        bit_rot: is_on(targeted),
         data_loss: is_on(other * 3),
         changes: is_on(targeted + other + 1),
         clocks: is_on(other),
@@ -383,26 +394,26 @@ fn fault_kinds(rng: &mut Sampler, Eighths { main, targeted, other }: Eighths, le
         clogs: is_on(other),
         clock_jumps: is_on(other) && !lease,
         order: is_on(other) && is_on(4) && !lease,
-        queues: is_on(other) && !lease,
+        short_queues: is_on(other) && !lease,
     }
 }
 
 /// Faults in which a disk loses far more than a record. Each kind uses a separate random sequence.
-fn data_loss_faults(seed: u64, scenario: &mut Scenario) {
-    lying_disk(&mut Sampler::substream(seed, Substream::LyingDisk), scenario);
+fn add_data_loss_faults(seed: u64, scenario: &mut Scenario) {
+    add_lying_disk(&mut Sampler::substream(seed, Substream::LyingDisk), scenario);
     restore_old_disk_copy(&mut Sampler::substream(seed, Substream::OldDiskCopy), scenario);
     corrupt_segment(&mut Sampler::substream(seed, Substream::CorruptSegment), scenario);
 }
 
 /// Adds groups of faults that together produce a specific state. Each kind uses a separate random sequence. The rare
 /// faults are added after the others, because some of them exclude other faults.
-fn targeted_faults(registry: &Registry, rare_rng: &mut Sampler, seed: u64, scenario: &mut Scenario) {
+fn add_targeted_faults(registry: &Registry, rare_rng: &mut Sampler, seed: u64, scenario: &mut Scenario) {
     for (substream, one_in, add_faults) in [
-        (Substream::Repairs, 12, &repairs as &dyn Fn(&mut Sampler, &mut Scenario)),
-        (Substream::Handovers, 8, &handovers),
-        (Substream::ContestedIndex, 40, &|rng, scenario| contested_index(registry, rng, scenario)),
-        (Substream::Gap, 16, &gap),
-        (Substream::SplitQuorum, 2, &split_quorums::split_quorum),
+        (Substream::Repairs, 12, &add_repairs as &dyn Fn(&mut Sampler, &mut Scenario)),
+        (Substream::Handovers, 8, &add_handovers),
+        (Substream::ContestedIndex, 40, &|rng, scenario| add_contested_index(registry, rng, scenario)),
+        (Substream::LogGap, 16, &add_log_gap),
+        (Substream::SplitQuorum, 2, &split_quorums::add_split_quorum),
         (Substream::SlowPeriod, 20, &slow::add_slow_period),
         (Substream::Buggify, 6, &buggify::buggify),
     ] {
@@ -414,30 +425,30 @@ fn targeted_faults(registry: &Registry, rare_rng: &mut Sampler, seed: u64, scena
     if rare_rng.one_in(8) {
         add_rare_fault(rare_rng, scenario);
     }
-    // `spared_core` removes the faults that would reach the stable members (those that must keep working), so it comes
-    // last.
+    // `spare_stable_members` removes the faults that would reach the stable members (those that must keep working),
+    // so it comes last.
     let mut rng = Sampler::substream(seed, Substream::SparedStableMembers);
     if rng.one_in(24) && !rare::has_long_timeouts(scenario) {
-        spared_core(&mut rng, scenario);
+        spare_stable_members(&mut rng, scenario);
     }
 }
 
 /// Plans changes of the configuration, or a combination of changes, transfers and repairs that overlap in time, or
 /// neither. Changes are generated last, because they must be compatible with the rest of the scenario.
-fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
+fn plan_changes(seed: u64, is_calm: bool, scenario: &mut Scenario) {
     let mut rng = Sampler::substream(seed, Substream::Changes);
     if rng.range(1, 16) <= 9 {
-        changes(&mut rng, scenario, calm);
-    } else if !calm && scenario.cluster.nodes > 1 && !rare::has_long_timeouts(scenario) && rng.one_in(3) {
-        combinations::combinations(&mut rng, scenario);
+        add_changes(&mut rng, scenario, is_calm);
+    } else if !is_calm && scenario.cluster.nodes > 1 && !rare::has_long_timeouts(scenario) && rng.one_in(3) {
+        combinations::add_combinations(&mut rng, scenario);
     }
 }
 
 /// Limits the queues of links to a few messages.
-fn short_queues(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
+fn shorten_queues(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     for network in [&mut scenario.network, &mut scenario.client_network] {
-        if kinds.queues && rng.coin() {
-            network.queue = queue_capacity(rng);
+        if kinds.short_queues && rng.coin() {
+            network.queue = generate_queue_capacity(rng);
         }
     }
 }
@@ -448,7 +459,7 @@ fn corrupt_messages(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenar
         [(kinds.links, &mut scenario.network), (kinds.client_links, &mut scenario.client_network)]
     {
         if has_link_faults && rng.one_in(6) {
-            network.damage = rng.log_uniform(500, 20_000) as u32;
+            network.corruption = rng.log_uniform(500, 20_000) as u32;
         }
     }
 }
@@ -489,7 +500,7 @@ pub(super) mod tests {
     };
 
     /// The scenario of a seed without its etcd clients, which only the tests of `iosdb-sim-etcd` can run.
-    pub(crate) fn runnable(profile: Profile, seed: u64) -> Scenario {
+    pub(crate) fn runnable_scenario(profile: Profile, seed: u64) -> Scenario {
         let registry = &Registry::default();
         without_unregistered(registry, generate(registry, profile, seed))
     }
@@ -497,9 +508,9 @@ pub(super) mod tests {
     /// A scenario to which a test adds faults, with the default limits for the size of replies. Some faults add reads
     /// whose clients expect whole replies, so the generator lowers those limits only after it has added all faults. A
     /// test that adds more faults must therefore reset the limits.
-    pub(super) fn with_whole_replies(seed: u64) -> Scenario {
+    pub(super) fn with_default_reply_limits(seed: u64) -> Scenario {
         let registry = &Registry::default();
-        let generated = without_unregistered(registry, without_roles(registry, Profile::Service, seed));
+        let generated = without_unregistered(registry, scenario_without_roles(registry, Profile::Service, seed));
         let mut scenario = Scenario { is_generated: true, ..generated };
         for limit in LOWERED.iter().filter(|limit| matches!(limit.cost, Cost::ShortReplies)) {
             let default = Cluster::default().get(limit.key).unwrap();
@@ -524,7 +535,7 @@ pub(super) mod tests {
         let mut world = crate::world::World::default();
         let mut reached = CoverageCounts::default();
         for seed in 0..seeds {
-            let mut scenario = with_whole_replies(seed);
+            let mut scenario = with_default_reply_limits(seed);
             if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {
                 continue;
             }
@@ -593,8 +604,8 @@ pub(super) mod tests {
         for seed in 0..40 {
             let rng = &mut Sampler::new(seed);
             let registry = &Registry::default();
-            let mut scenario = without_unregistered(registry, swarm(registry, rng, seed));
-            faults_at_points(registry, rng, &mut scenario);
+            let mut scenario = without_unregistered(registry, swarm_scenario(registry, rng, seed));
+            plan_faults_at_points(registry, rng, &mut scenario);
             assert!(world.run(&scenario).fired.contains(&true), "at least the first fault fires: {scenario}");
         }
     }
@@ -604,7 +615,8 @@ pub(super) mod tests {
     fn a_third_of_all_seeds_commit_one_to_three_changes() {
         const SEEDS: u64 = 600;
         let mut world = crate::world::World::default();
-        let changes = |seed| world.run(&runnable(Profile::Service, seed)).counters.get(Counter::ChangesCommitted);
+        let changes =
+            |seed| world.run(&runnable_scenario(Profile::Service, seed)).counters.get(Counter::ChangesCommitted);
         let runs = (0..SEEDS).map(changes).filter(|changes| (1..=3).contains(changes)).count() as u64;
         assert!(runs * 3 >= SEEDS, "{runs} of {SEEDS}");
     }
@@ -612,11 +624,13 @@ pub(super) mod tests {
     #[test]
     #[ignore = "nightly"]
     fn the_beyond_profile_wipes_disks_and_does_not_require_liveness() {
-        let scenarios: Vec<Scenario> = (0..100).map(|seed| runnable(Profile::Beyond, seed)).collect();
+        let scenarios: Vec<Scenario> = (0..100).map(|seed| runnable_scenario(Profile::Beyond, seed)).collect();
         let wipes = |scenario: &Scenario| scenario.plan.iter().any(|line| matches!(line.action, Action::WipeDisk(_)));
         assert!(scenarios.iter().any(wipes) && scenarios.iter().any(|scenario| !wipes(scenario)));
         assert!(
-            scenarios.iter().all(|scenario| scenario.disk.has_unlimited_damage && scenario.liveness == Liveness::Off)
+            scenarios
+                .iter()
+                .all(|scenario| scenario.disk.has_unlimited_corruption && scenario.liveness == Liveness::Off)
         );
         let mut world = crate::world::World::default();
         let mut sum = crate::outcome::Counters::default();
@@ -625,9 +639,9 @@ pub(super) mod tests {
             assert_eq!(outcome.violation, None, "{scenario}");
             sum.merge(&outcome.counters);
         }
-        use Counter::{CorruptEntriesFound, OpensRefused, RotRefused};
-        assert!(sum.get(OpensRefused) > 0 && sum.get(CorruptEntriesFound) > 0, "members notice damage");
-        assert_eq!(sum.get(RotRefused), 0, "this profile allows unlimited damage");
+        use Counter::{BitRotOverBudget, CorruptEntriesFound, StartsFailedByCorruption};
+        assert!(sum.get(StartsFailedByCorruption) > 0 && sum.get(CorruptEntriesFound) > 0, "members notice damage");
+        assert_eq!(sum.get(BitRotOverBudget), 0, "this profile allows unlimited damage");
     }
 
     /// Settings and actions that must appear in the scenarios of a range of seeds.

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::scenario::{
     Action, Condition, Override, Scenario, Target, Trigger,
-    faults::{AutoReplace, CloneMember, Rot, SetDate, Shift},
+    faults::{AutoReplace, BitRot, ClockShift, CloneMember, SetDate},
 };
 use iosdb_core::{Index, Nanos, NodeSet, backup::RESTORE_GAP};
 
@@ -23,7 +23,7 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
         add(scenario, at, CloneMember { node });
     }
     if rng.one_in(4) {
-        (0..rng.range(1, 2)).for_each(|_| set_date(rng, scenario));
+        (0..rng.range(1, 2)).for_each(|_| set_wrong_wall_clocks(rng, scenario));
     }
     if rng.one_in(4) {
         scenario.cluster.wall_clocks = true;
@@ -69,14 +69,14 @@ fn lose_disk(rng: &mut Sampler, scenario: &mut Scenario) {
 }
 
 /// Sets the time of day wrong on all machines, as a bad time server does, or on some.
-fn set_date(rng: &mut Sampler, scenario: &mut Scenario) {
+fn set_wrong_wall_clocks(rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.cluster.wall_clocks = true;
     let at = time_after_start(rng, scenario);
     let members = scenario.cluster.members();
     let hits_all = rng.coin();
     let nodes =
         members.iter().copied().filter(|_| hits_all || rng.coin()).collect::<NodeSet>().with(*rng.pick(&members));
-    let shift = Shift { backward: rng.coin(), distance: Nanos::secs(rng.log_uniform(1, 3600)) };
+    let shift = ClockShift { backward: rng.coin(), distance: Nanos::secs(rng.log_uniform(1, 3600)) };
     let fault_duration = Some(Nanos(rng.log_uniform_nanos(scenario.run.0 / 16, scenario.run.0))).into();
     add(scenario, at, SetDate { shift, nodes, fault_duration });
 }
@@ -90,7 +90,7 @@ fn start_from_backup(rng: &mut Sampler, scenario: &mut Scenario) {
         if let Condition::Event(Trigger { index: Some(index), .. }) = &mut line.condition {
             *index += RESTORE_GAP;
         }
-        if let Action::Rot(Rot { index: Some(Index(index)), .. }) = &mut line.action {
+        if let Action::BitRot(BitRot { index: Some(Index(index)), .. }) = &mut line.action {
             *index += RESTORE_GAP;
         }
     }

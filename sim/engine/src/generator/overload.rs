@@ -4,17 +4,17 @@
 //! election timeout, and one value is up to half of that amount.
 
 use super::{
+    choose_fault_kinds,
     clients::add_clients,
-    cluster::{cluster, links},
-    fault_kinds,
-    faults::plan,
+    cluster::{generate_cluster, generate_links},
+    faults::add_random_faults,
     sampler::Sampler,
 };
 use crate::choice::round_to_two_digits;
 use crate::scenario::{
     Action, ClientId, Cluster, Condition, Disk, FaultDuration, Flap, Line, Links, Liveness, Processor, Scenario,
     Target, Workload,
-    faults::{Component, Crash, CrashAll, Disconnect, Load, Members, Power, Rate, Throttle, Writes},
+    faults::{Component, Crash, CrashAll, CrashKind, Disconnect, Load, Members, Rate, Throttle, Writes},
 };
 use iosdb_core::{Nanos, NodeId, Options, QuorumSpec, Time};
 
@@ -23,14 +23,14 @@ const WRITES_MAX: u64 = 250;
 
 /// The sizes and the timeout of one seed.
 #[derive(Clone, Copy)]
-struct Scale {
+struct LoadScale {
     timeout: Nanos,
     /// Bytes that the bottleneck moves in an election timeout.
     capacity_bytes: u64,
     value_bytes: u64,
 }
 
-impl Scale {
+impl LoadScale {
     fn generate(rng: &mut Sampler, timeout: Nanos) -> Self {
         let capacity_bytes = rng.log_uniform(48 << 10, 128 << 10);
         Self {
@@ -58,10 +58,10 @@ fn line_at(time: Nanos, action: Action) -> Line {
 }
 
 /// A scenario whose load exceeds the cluster's resources. Its faults come early, and a steady load outlasts them.
-pub(super) fn overloaded(rng: &mut Sampler, seed: u64) -> Scenario {
+pub(super) fn overloaded_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     let cluster = cluster_for_overload(rng, seed);
     let timeout = cluster.options.election_timeout;
-    let mut scale = Scale::generate(rng, timeout);
+    let mut scale = LoadScale::generate(rng, timeout);
     let delay = Nanos(rng.log_uniform_nanos(50_000, timeout.0 / 100));
     let network = Links { delay: (delay, delay.times(2)), ..Links::default() };
     let mut scenario = Scenario {
@@ -69,8 +69,8 @@ pub(super) fn overloaded(rng: &mut Sampler, seed: u64) -> Scenario {
         client_network: network.clone(),
         network,
         disk: Disk { latency: (Nanos(delay.0 / 2), delay), ..Disk::default() },
-        workload: Workload { ops: 12, think: (Nanos::ZERO, timeout.times(4)), ..Workload::default() },
-        liveness: Liveness::Core { nodes: Vec::new(), within: timeout.times(200).max(Nanos::secs(30)) },
+        workload: Workload { ops: 12, think_time: (Nanos::ZERO, timeout.times(4)), ..Workload::default() },
+        liveness: Liveness::StableMembers { nodes: Vec::new(), within: timeout.times(200).max(Nanos::secs(30)) },
         cluster,
         ..Scenario::default()
     };
@@ -82,14 +82,14 @@ pub(super) fn overloaded(rng: &mut Sampler, seed: u64) -> Scenario {
     if scenario.workload.lockers > 0 {
         scenario.workload.lease = timeout.times(rng.range(8, 12));
     }
-    resources(rng, scale, &mut scenario);
+    limit_links_or_disks(rng, scale, &mut scenario);
     let begin = timeout.times(rng.range(5, 6));
     if rng.one_in(3) {
         scenario.run = begin + timeout.times(4);
-        usual_faults(rng, &mut scenario);
+        add_usual_faults(rng, &mut scenario);
     } else {
         let midway = begin + Nanos(rng.uniform_nanos(timeout.0 / 4, timeout.0 * 3));
-        fault_under_load(rng, scale, midway, &mut scenario);
+        add_fault_under_load(rng, scale, midway, &mut scenario);
     }
     let (load, load_timeouts) = if rng.one_in(6) {
         let timeouts = rng.log_uniform(2, 8);
@@ -109,7 +109,7 @@ pub(super) fn overloaded(rng: &mut Sampler, seed: u64) -> Scenario {
 
 /// A cluster with any replication mode, whose window, queues, log and timeouts are large enough for the load.
 fn cluster_for_overload(rng: &mut Sampler, seed: u64) -> Cluster {
-    let generated = cluster(rng, seed);
+    let generated = generate_cluster(rng, seed);
     let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } =
         generated.options;
     let mut cluster = Cluster {
@@ -142,7 +142,7 @@ fn cluster_for_overload(rng: &mut Sampler, seed: u64) -> Cluster {
 }
 
 /// Makes either the links or the disks the bottleneck. The other resources are often limited too.
-fn resources(rng: &mut Sampler, scale: Scale, scenario: &mut Scenario) {
+fn limit_links_or_disks(rng: &mut Sampler, scale: LoadScale, scenario: &mut Scenario) {
     let rate = scale.rate();
     let mut higher_rate = |factor| if rng.coin() { rate * rng.log_uniform(factor, 4 * factor) } else { 0 };
     let other_rate = higher_rate(2);
@@ -157,15 +157,15 @@ fn resources(rng: &mut Sampler, scale: Scale, scenario: &mut Scenario) {
 }
 
 /// Sometimes adds one fault in the middle of the load.
-fn fault_under_load(rng: &mut Sampler, scale: Scale, midway: Nanos, scenario: &mut Scenario) {
+fn add_fault_under_load(rng: &mut Sampler, scale: LoadScale, midway: Nanos, scenario: &mut Scenario) {
     let timeout = scale.timeout;
     let nodes = scenario.cluster.nodes;
-    let power = Power(rng.coin());
+    let crash_kind = CrashKind::power_loss_if(rng.coin());
     let duration = Nanos(rng.log_uniform_nanos(timeout.0, timeout.0 * 8));
     let action = match rng.range(0, 10) {
-        0 => Crash { node: Target::Leader, power, restart_after: rng.coin().then_some(duration) }.into(),
-        1 => Crash { node: rng.fault_target(nodes), power, restart_after: Some(duration) }.into(),
-        2 => CrashAll { power, restart_after: Some(timeout) }.into(),
+        0 => Crash { node: Target::Leader, crash_kind, restart_after: rng.coin().then_some(duration) }.into(),
+        1 => Crash { node: rng.fault_target(nodes), crash_kind, restart_after: Some(duration) }.into(),
+        2 => CrashAll { crash_kind, restart_after: Some(timeout) }.into(),
         3 => {
             // At the reduced rate, a value still gets through within an election timeout.
             let component = *rng.pick(&[Component::Disk, Component::Links]);
@@ -191,16 +191,16 @@ fn fault_under_load(rng: &mut Sampler, scale: Scale, midway: Nanos, scenario: &m
     scenario.plan.push(line_at(midway, action));
 }
 
-fn usual_faults(rng: &mut Sampler, scenario: &mut Scenario) {
-    let mut kinds = fault_kinds(rng, super::Eighths::SERVICE, false);
+fn add_usual_faults(rng: &mut Sampler, scenario: &mut Scenario) {
+    let mut kinds = choose_fault_kinds(rng, super::FaultChancesInEighths::SERVICE, false);
     // These two kinds of faults are rare here. They last for the whole run, so the overload oracles cannot check such a
     // run.
     kinds.links = rng.one_in(5);
     kinds.order = rng.one_in(8);
     let Links { bandwidth, buffer, delay, .. } = scenario.network;
-    let faulty = links(rng, scenario.cluster.options.election_timeout, kinds.links);
+    let faulty = generate_links(rng, scenario.cluster.options.election_timeout, kinds.links);
     scenario.network = Links { bandwidth, buffer, delay, ..faulty };
-    plan(rng, &kinds, scenario);
+    add_random_faults(rng, &kinds, scenario);
     super::extend_timeouts(scenario, kinds.slow || kinds.order);
 }
 
@@ -208,8 +208,8 @@ fn usual_faults(rng: &mut Sampler, scenario: &mut Scenario) {
 pub(super) fn add_burst(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout;
-    let scale = Scale::generate(rng, timeout);
-    let scale = Scale { value_bytes: scale.value_bytes.min(8000), ..scale };
+    let scale = LoadScale::generate(rng, timeout);
+    let scale = LoadScale { value_bytes: scale.value_bytes.min(8000), ..scale };
     let begin = Nanos(rng.uniform_nanos(run / 10, run * 6 / 10));
     let component = *rng.pick(&[Component::Disk, Component::Links, Component::Links]);
     let duration = Nanos(rng.uniform_nanos(run / 10, run / 2));
@@ -235,7 +235,7 @@ pub(super) fn add_burst(rng: &mut Sampler, scenario: &mut Scenario) {
 }
 
 /// A value must pass through a stream in a few round trips, or watches take too long to catch up.
-fn widen_etcd_buffers(scale: Scale, Scenario { workload, .. }: &mut Scenario) {
+fn widen_etcd_buffers(scale: LoadScale, Scenario { workload, .. }: &mut Scenario) {
     if workload.etcd.buffer_bytes > 0 {
         workload.etcd.buffer_bytes = workload.etcd.buffer_bytes.max(scale.value_bytes as u32);
     }

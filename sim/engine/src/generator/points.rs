@@ -10,7 +10,7 @@ use super::{dry_run, sampler::Sampler};
 use crate::{
     scenario::{
         Action, Condition, Line, NodeSelector, Scenario, Target, Trigger,
-        faults::{Crash, Isolate, Pause, Power},
+        faults::{Crash, CrashKind, Isolate, Pause},
     },
     world::{TriggerPoint, workload::Registry},
 };
@@ -20,7 +20,7 @@ use iosdb_core::Nanos;
 const POINTS_MAX: u64 = 4;
 
 /// Replaces the plan by faults at a few points of a dry run.
-pub(super) fn faults_at_points(registry: &Registry, rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn plan_faults_at_points(registry: &Registry, rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.plan.clear();
     let trigger_points = dry_run::trigger_points(registry, scenario);
     if !trigger_points.is_empty() {
@@ -46,17 +46,17 @@ fn fault_at_point(rng: &mut Sampler, scenario: &Scenario, run: &[TriggerPoint]) 
         before: rng.coin(),
         delay: Nanos::ZERO,
     };
-    Line { condition: Condition::Event(trigger), action: fault(rng, scenario) }
+    Line { condition: Condition::Event(trigger), action: generate_fault(rng, scenario) }
 }
 
 /// A fault of the node at which the event happens. Its duration is on the scale of an election timeout.
-fn fault(rng: &mut Sampler, scenario: &Scenario) -> Action {
+fn generate_fault(rng: &mut Sampler, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
     let duration = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, timeout * 4)));
-    let node = Target::It;
+    let node = Target::TriggeringMember;
     match rng.range(0, 5) {
-        0..=1 => Crash { node, power: Power(true), restart_after: duration }.into(),
-        2 => Crash { node, power: Power(false), restart_after: duration }.into(),
+        0..=1 => Crash { node, crash_kind: CrashKind::PowerLoss, restart_after: duration }.into(),
+        2 => Crash { node, crash_kind: CrashKind::Process, restart_after: duration }.into(),
         3 => Pause { node, fault_duration: duration.into() }.into(),
         _ => Isolate { node, fault_duration: duration.into() }.into(),
     }

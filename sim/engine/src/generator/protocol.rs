@@ -4,9 +4,9 @@
 //! clients, and heartbeats between faults.
 
 use super::{
-    Eighths, SLOW_BACKOFF, add_faults, allows_calm_stretch,
-    cluster::{cluster, pipeline, workload},
-    fault_kinds, generate_machines, generates_lease,
+    FaultChancesInEighths, SLOW_BACKOFF, add_faults, allows_calm_phase, choose_fault_kinds,
+    cluster::{enable_pipelining, generate_cluster, generate_workload},
+    decide_on_lease, generate_machines,
     sampler::Sampler,
 };
 use crate::{
@@ -19,10 +19,10 @@ use iosdb_core::Nanos;
 /// the profile `service`.
 const NODES_MAX: u8 = 5;
 
-pub(super) fn protocol(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
-    let has_lease = generates_lease(rng, seed);
-    let kinds = fault_kinds(rng, Eighths::PROTOCOL, has_lease);
-    let mut cluster = std::iter::repeat_with(|| cluster(rng, seed))
+pub(super) fn protocol_scenario(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
+    let has_lease = decide_on_lease(rng, seed);
+    let kinds = choose_fault_kinds(rng, FaultChancesInEighths::PROTOCOL, has_lease);
+    let mut cluster = std::iter::repeat_with(|| generate_cluster(rng, seed))
         .find(|candidate| candidate.nodes <= NODES_MAX)
         .expect("the draws never end");
     cluster.clients = cluster.clients.min(2);
@@ -41,21 +41,21 @@ pub(super) fn protocol(registry: &Registry, rng: &mut Sampler, seed: u64) -> Sce
     options.snapshot_block = options.snapshot_block.max(1024);
     let run = Nanos::millis(rng.range(8, 12) * 100);
     let ops = rng.range(30, 60);
-    let generated = workload(rng, &cluster, run, ops);
+    let generated = generate_workload(rng, &cluster, run, ops);
     let workload = Workload { keys: generated.keys.min(4), value: generated.value.min(16), ..generated };
     let mut scenario = Scenario { seed, cluster, workload, run, ..Scenario::default() };
     generate_machines(rng, &kinds, &mut scenario);
     scenario.client_network.delay = (Nanos::micros(200), Nanos::millis(1));
     if rng.range(1, 5) <= 3 {
-        pipeline(rng, &mut scenario);
+        enable_pipelining(rng, &mut scenario);
     }
     add_faults(registry, rng, &kinds, &mut scenario);
-    Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && rng.one_in(32), ..scenario }
+    Scenario { has_calm_phase: allows_calm_phase(&scenario) && rng.one_in(32), ..scenario }
 }
 
 /// The profile `failover`.
-pub(super) fn timed_failovers(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
-    let mut scenario = protocol(registry, rng, seed);
+pub(super) fn failover_scenario(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
+    let mut scenario = protocol_scenario(registry, rng, seed);
     scenario.cluster.client_backoff = Cluster::default().client_backoff;
-    Scenario { has_calm_stretch: allows_calm_stretch(&scenario), ..scenario }
+    Scenario { has_calm_phase: allows_calm_phase(&scenario), ..scenario }
 }

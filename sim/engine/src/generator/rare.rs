@@ -8,11 +8,11 @@
 //! These faults are generated from a separate random sequence and added to the seed's other faults. So a seed that gets
 //! none of these faults has the same scenario as it would have without this module.
 
-use super::{faults::interrupted_leaders, sampler::Sampler};
+use super::{faults::interrupt_leaders, sampler::Sampler};
 use crate::scenario::{
     Action, ClientId, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Links, Liveness, MessageKind,
     NodeSelector, Override, Percent, Scenario, Target, Trigger,
-    faults::{self, BitRotPart, Corruption, Crash, Power, Rot, Sides},
+    faults::{self, BitRot, BitRotPart, Corruption, Crash, CrashKind, PartitionGroups},
 };
 use iosdb_core::{Index, Nanos, NodeId, Participant, Time};
 
@@ -28,12 +28,12 @@ pub(super) fn add_rare_fault(rng: &mut Sampler, scenario: &mut Scenario) {
         return;
     }
     match rng.range(0, 6) {
-        0 | 1 => unidentified_losses(rng, scenario),
-        2 => stale_replies(rng, scenario),
-        3 => late_leader_messages(rng, scenario),
-        4 => abandoned_candidacies(rng, scenario),
-        5 => long_timeouts(rng, scenario),
-        _ => returning_candidate(rng, scenario),
+        0 | 1 => lose_newest_records(rng, scenario),
+        2 => duplicate_replies(rng, scenario),
+        3 => delay_leader_messages(rng, scenario),
+        4 => crash_candidates(rng, scenario),
+        5 => set_long_timeouts(rng, scenario),
+        _ => add_returning_candidate(rng, scenario),
     }
 }
 
@@ -46,7 +46,7 @@ pub(super) fn when(selector: NodeSelector, event: EventKind, index: Option<u64>,
 /// Several times, a member loses its newest journal records and restarts immediately. The id slots (the second copies
 /// of the record headers) are lost too, so the member cannot tell which records are gone. Before the member has
 /// repaired its log, the others need its response for a read. If the leader fails too, they need that member's promise.
-fn unidentified_losses(rng: &mut Sampler, scenario: &mut Scenario) {
+fn lose_newest_records(rng: &mut Sampler, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     read_at_participants(rng, scenario);
@@ -62,16 +62,20 @@ fn unidentified_losses(rng: &mut Sampler, scenario: &mut Scenario) {
         };
         for lost_index in index.saturating_sub(rng.range(0, 3)).max(1)..=index {
             for part in [BitRotPart::Body, BitRotPart::Slot] {
-                let action =
-                    Rot { node: Target::Node(node), part, index: Some(Index(lost_index)), damage: Corruption::Whole }
-                        .into();
+                let action = BitRot {
+                    node: Target::Node(node),
+                    part,
+                    index: Some(Index(lost_index)),
+                    corruption: Corruption::RandomBytes,
+                }
+                .into();
                 add_line(delay, action);
             }
         }
         let restart_after = rng.log_uniform_nanos(100_000, 20_000_000);
-        let power = Power(rng.coin());
+        let crash_kind = CrashKind::power_loss_if(rng.coin());
         let mut crash = |delay, node, restart_after| {
-            add_line(delay, Crash { node, power, restart_after: Some(Nanos(restart_after)) }.into())
+            add_line(delay, Crash { node, crash_kind, restart_after: Some(Nanos(restart_after)) }.into())
         };
         crash(delay, Target::Node(node), restart_after);
         let soon = rng.log_uniform_nanos(1_000, timeout);
@@ -86,7 +90,7 @@ fn unidentified_losses(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// Every reply of one kind arrives twice. Between the copies, the receiver might restart and reset its request
 /// numbers. Requests are delayed, so that a new request is in flight when the stale reply arrives.
-fn stale_replies(rng: &mut Sampler, scenario: &mut Scenario) {
+fn duplicate_replies(rng: &mut Sampler, scenario: &mut Scenario) {
     use MessageKind::{Entries, Fetch, Forward, Forwarded, HighWater, HighWaterAsk, ReadIndex, ReadIndexAsk};
     let timeout = scenario.cluster.options.election_timeout.0;
     let reply_request_pairs = [
@@ -111,7 +115,12 @@ fn stale_replies(rng: &mut Sampler, scenario: &mut Scenario) {
         for _ in 0..rng.range(2, 8) {
             nth += rng.log_uniform(1, 8) as u32;
             let restart_after = Some(Nanos(rng.log_uniform_nanos(copy_delay / 64, copy_delay / 2)));
-            let action = Crash { node: Target::It, power: Power(rng.one_in(4)), restart_after }.into();
+            let action = Crash {
+                node: Target::TriggeringMember,
+                crash_kind: CrashKind::power_loss_if(rng.one_in(4)),
+                restart_after,
+            }
+            .into();
             let condition = when(
                 NodeSelector::Node(node),
                 EventKind::Receives(reply),
@@ -134,7 +143,7 @@ fn read_at_participants(rng: &mut Sampler, scenario: &mut Scenario) {
 /// One member receives the messages of leaders late, and all other messages on time. It keeps forwarding to a deposed
 /// leader, and learns the next leader's decisions from its peers. If the lagging member is one of the stable members
 /// (those that must make progress in the liveness phase), it blocks every leader, so liveness is not checked then.
-fn late_leader_messages(rng: &mut Sampler, scenario: &mut Scenario) {
+fn delay_leader_messages(rng: &mut Sampler, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -147,16 +156,21 @@ fn late_leader_messages(rng: &mut Sampler, scenario: &mut Scenario) {
     }
     scenario.cluster.options.participant = Participant::Forward;
     read_at_participants(rng, scenario);
-    interrupted_leaders(rng, scenario);
+    interrupt_leaders(rng, scenario);
 }
 
 /// Non-stable members crash permanently right after sending `Prepare`. A member that has promised the abandoned view
 /// times out and must find another leader.
-fn abandoned_candidacies(rng: &mut Sampler, scenario: &mut Scenario) {
+fn crash_candidates(rng: &mut Sampler, scenario: &mut Scenario) {
     let stable = scenario.stable_members();
     for node in scenario.cluster.members().into_iter().filter(|node| !stable.contains(node)) {
         let nth = rng.range(1, u64::from(scenario.cluster.nodes) - 1) as u32;
-        let action = Crash { node: Target::It, power: Power(rng.coin()), restart_after: None }.into();
+        let action = Crash {
+            node: Target::TriggeringMember,
+            crash_kind: CrashKind::power_loss_if(rng.coin()),
+            restart_after: None,
+        }
+        .into();
         let delay = if rng.coin() { 0 } else { rng.log_uniform_nanos(1_000, 10_000_000) };
         let sends = EventKind::Sends(MessageKind::Prepare);
         scenario.plan.push(Line { condition: when(NodeSelector::Node(node), sends, None, nth, delay), action });
@@ -166,13 +180,14 @@ fn abandoned_candidacies(rng: &mut Sampler, scenario: &mut Scenario) {
 /// The member with the highest id is cut off when it is a candidate for the first view, and comes back much later. By
 /// then another member leads, in a view below the candidate's promise. So the leader moves to a higher view, after many
 /// heartbeat rounds and while reads are pending.
-fn returning_candidate(rng: &mut Sampler, scenario: &mut Scenario) {
-    long_timeouts(rng, scenario);
+fn add_returning_candidate(rng: &mut Sampler, scenario: &mut Scenario) {
+    set_long_timeouts(rng, scenario);
     let timeout = scenario.cluster.options.election_timeout;
     let mut others = scenario.cluster.members();
     let node = others.pop().expect("a cluster has members");
     let groups = vec![vec![Endpoint::Node(node)], others.into_iter().map(Endpoint::Node).collect()];
-    let cut = faults::Partition { sides: Sides::new(groups, false), fault_duration: Some(timeout.times(8)).into() };
+    let cut =
+        faults::Partition { sides: PartitionGroups::new(groups, false), fault_duration: Some(timeout.times(8)).into() };
     scenario
         .plan
         .push(Line { condition: when(NodeSelector::Node(node), EventKind::Stands, None, 1, 0), action: cut.into() });
@@ -184,14 +199,14 @@ fn returning_candidate(rng: &mut Sampler, scenario: &mut Scenario) {
     workload.stale = Percent(0);
     workload.ops = 100 * u32::from(cluster.clients);
     workload.in_flight = 1;
-    workload.think = (Nanos::ZERO, Nanos(timeout.0 / 20));
+    workload.think_time = (Nanos::ZERO, Nanos(timeout.0 / 20));
 }
 
 /// Makes clients never time out, on connections that lose nothing, so every accepted request must eventually get a
 /// response. Faults that prevent connections to a member are removed, and clients start after the cluster has been
 /// bootstrapped. Each client also pauses once when the leader starts to confirm a read, and reads no responses during
 /// that pause. This function does nothing in a cluster with leases.
-pub(super) fn long_timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn set_long_timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;
     if cluster.lease.is_some() {
@@ -200,9 +215,12 @@ pub(super) fn long_timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
     *client_network = Links { delay: client_network.delay, ..Links::default() };
     overrides.clear();
     let keeps_connections_intact = |action: &Action| match action {
-        Partition(partition) => {
-            !partition.sides.groups.iter().flatten().any(|end| matches!(end, faults::Party::Named(Endpoint::Client(_))))
-        }
+        Partition(partition) => !partition
+            .sides
+            .groups
+            .iter()
+            .flatten()
+            .any(|end| matches!(end, faults::GroupElement::Named(Endpoint::Client(_)))),
         Pause(_) | PauseClient(_) | Transfer(_) | SlowDown(_) | Skew(_) => true,
         _ => false,
     };
@@ -217,7 +235,7 @@ pub(super) fn long_timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
         let fault_duration = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(10).0, Nanos::millis(200).0))).into();
         plan.push(Line { condition, action: faults::PauseClient { client, fault_duration }.into() });
     }
-    *liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(30) };
+    *liveness = Liveness::StableMembers { nodes: Vec::new(), within: Nanos::secs(30) };
     cluster.client_retry = Cluster::NO_RETRY;
     cluster.client_deadline = Cluster::NO_RETRY.times(2);
     cluster.session_ttl = Nanos::secs(240);
@@ -241,7 +259,7 @@ fn override_all(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, 
 mod tests {
     use super::*;
     use crate::{
-        generator::{sampler::Substream, tests::with_whole_replies},
+        generator::{sampler::Substream, tests::with_default_reply_limits},
         outcome::{Counter, Counters},
         world::World,
     };
@@ -250,7 +268,7 @@ mod tests {
     fn run_seeds(add_faults: fn(&mut Sampler, &mut Scenario)) -> (Vec<Scenario>, Counters) {
         let mut world = World::default();
         let mut sum = Counters::default();
-        let mut scenarios: Vec<Scenario> = (0..60).map(with_whole_replies).collect();
+        let mut scenarios: Vec<Scenario> = (0..60).map(with_default_reply_limits).collect();
         scenarios.retain(|scenario| scenario.cluster.nodes > 1);
         for scenario in &mut scenarios {
             add_faults(&mut Sampler::substream(scenario.seed, Substream::NonStableMember), scenario);
@@ -265,14 +283,14 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn unidentified_losses_are_detected() {
-        let (_, sum) = run_seeds(unidentified_losses);
+        let (_, sum) = run_seeds(lose_newest_records);
         assert!(sum.get(Counter::IncompleteLogsFound) >= 10, "{}", sum.get(Counter::IncompleteLogsFound));
     }
 
     #[test]
     #[ignore = "nightly"]
     fn stale_replies_reach_a_later_incarnation() {
-        let (scenarios, sum) = run_seeds(stale_replies);
+        let (scenarios, sum) = run_seeds(duplicate_replies);
         assert!(scenarios.iter().all(|scenario| scenario.overrides.len() >= 2));
         assert!(sum.get(Counter::Restarts) > 100, "{}", sum.get(Counter::Restarts));
     }
@@ -280,7 +298,7 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn member_with_late_leader_messages_serves_requests() {
-        let (scenarios, sum) = run_seeds(late_leader_messages);
+        let (scenarios, sum) = run_seeds(delay_leader_messages);
         assert!(scenarios.iter().all(|scenario| scenario.cluster.options.participant_read));
         assert!(sum.get(Counter::QuorumReads) > 100 && sum.get(Counter::ForwardIndexesReported) > 100);
     }
@@ -288,20 +306,21 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn non_stable_candidates_crash_permanently() {
-        let (scenarios, _) = run_seeds(abandoned_candidacies);
-        let crashes_permanently =
-            |line: &Line| matches!(line.action, Action::Crash(Crash { node: Target::It, restart_after: None, .. }));
+        let (scenarios, _) = run_seeds(crash_candidates);
+        let crashes_permanently = |line: &Line| {
+            matches!(line.action, Action::Crash(Crash { node: Target::TriggeringMember, restart_after: None, .. }))
+        };
         assert!(scenarios.iter().filter(|scenario| scenario.plan.iter().any(crashes_permanently)).count() > 10);
     }
 
     #[test]
     #[ignore = "nightly"]
     fn returning_candidate_disrupts_leader_with_pending_reads() {
-        let (_, with) = run_seeds(returning_candidate);
-        let (_, without) = run_seeds(long_timeouts);
+        let (_, counters_with) = run_seeds(add_returning_candidate);
+        let (_, counters_without) = run_seeds(set_long_timeouts);
         for (counter, margin) in [(Counter::LeaderReads, 1000), (Counter::StepDowns, 10)] {
-            let with = with.get(counter);
-            let without = without.get(counter);
+            let with = counters_with.get(counter);
+            let without = counters_without.get(counter);
             assert!(with > without + margin, "{counter:?}: {with} versus {without}");
         }
     }
@@ -309,7 +328,7 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn clients_with_long_timeouts_are_served_by_their_first_member() {
-        let (scenarios, sum) = run_seeds(long_timeouts);
+        let (scenarios, sum) = run_seeds(set_long_timeouts);
         assert!(scenarios.iter().filter(|scenario| has_long_timeouts(scenario)).count() > 10);
         assert!(sum.get(Counter::Forwards) > 0 && sum.get(Counter::QuorumReads) > 0);
     }

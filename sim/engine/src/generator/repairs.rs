@@ -9,21 +9,21 @@
 use super::sampler::Sampler;
 use crate::scenario::{
     Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger,
-    faults::{BitRotPart, Corruption, Crash, Isolate, Power, Rot},
+    faults::{BitRot, BitRotPart, Corruption, Crash, CrashKind, Isolate},
 };
 use iosdb_core::{Index, Nanos, NodeId, Seal, Time};
 
 /// Adds one of the faults of this module, if it makes sense in this cluster.
-pub(super) fn repairs(rng: &mut Sampler, scenario: &mut Scenario) {
+pub(super) fn add_repairs(rng: &mut Sampler, scenario: &mut Scenario) {
     if rng.one_in(4) {
-        corruption_after_acknowledgement(rng, scenario);
+        corrupt_after_acknowledgement(rng, scenario);
     } else if scenario.cluster.nodes > 2 {
-        moving_corruption(rng, scenario);
+        corrupt_members_in_turn(rng, scenario);
     }
 }
 
 /// One member after another loses records, two to eight times in total, while another member is cut off.
-fn moving_corruption(rng: &mut Sampler, scenario: &mut Scenario) {
+fn corrupt_members_in_turn(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let mut nodes = scenario.cluster.members();
@@ -41,22 +41,22 @@ fn moving_corruption(rng: &mut Sampler, scenario: &mut Scenario) {
         }
         let node = Target::Node(nodes[round % nodes.len()]);
         if rng.one_in(3) {
-            let corruption = *rng.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable]);
-            add_line(at, Rot { node, part: BitRotPart::Segment, index: None, damage: corruption }.into());
+            let corruption = *rng.pick(&[Corruption::RandomBytes, Corruption::Zero, Corruption::Unreadable]);
+            add_line(at, BitRot { node, part: BitRotPart::Segment, index: None, corruption }.into());
         } else {
             for _ in 0..rng.range(1, 6) {
-                let corruption = *rng.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Unreadable]);
-                add_line(at, Rot { node, part: BitRotPart::Body, index: None, damage: corruption }.into());
+                let corruption = *rng.pick(&[Corruption::Bit, Corruption::RandomBytes, Corruption::Unreadable]);
+                add_line(at, BitRot { node, part: BitRotPart::Body, index: None, corruption }.into());
             }
         }
         let restart_after = Some(Nanos(rng.log_uniform_nanos(50_000, Nanos::millis(20).0)));
-        add_line(at + 1_000, Crash { node, power: Power(rng.coin()), restart_after }.into());
+        add_line(at + 1_000, Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after }.into());
     }
 }
 
 /// Corrupts a record as soon as the member has acknowledged it, and crashes the member right afterwards. The scenario
 /// uses [`Seal::Eager`], with which the member can identify even its newest record if that record is corrupt.
-fn corruption_after_acknowledgement(rng: &mut Sampler, scenario: &mut Scenario) {
+fn corrupt_after_acknowledgement(rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.cluster.options.journal.seal = Seal::Eager;
     let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let mut index = 0;
@@ -70,15 +70,17 @@ fn corruption_after_acknowledgement(rng: &mut Sampler, scenario: &mut Scenario) 
                 Trigger { selector, event, index: Some(index), view: None, peer: None, nth: 1, before: false, delay };
             scenario.plan.push(Line { condition: Condition::Event(trigger), action });
         };
-        let corruption = *rng.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Zero]);
+        let corruption = *rng.pick(&[Corruption::Bit, Corruption::RandomBytes, Corruption::Zero]);
         add_line(
             0,
-            Rot { node: Target::It, part: BitRotPart::Body, index: Some(Index(index)), damage: corruption }.into(),
+            BitRot { node: Target::TriggeringMember, part: BitRotPart::Body, index: Some(Index(index)), corruption }
+                .into(),
         );
         let restart_after = Some(Nanos(rng.log_uniform_nanos(50_000, Nanos::millis(20).0)));
         add_line(
             rng.log_uniform_nanos(1_000, 100_000),
-            Crash { node: Target::It, power: Power(rng.coin()), restart_after }.into(),
+            Crash { node: Target::TriggeringMember, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after }
+                .into(),
         );
     }
 }
@@ -91,12 +93,12 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn corruption_moves_on_to_other_members() {
-        check_coverage_points(moving_corruption, &[(CoveragePoint::ReliesOnRepairedCopy, 8)]);
+        check_coverage_points(corrupt_members_in_turn, &[(CoveragePoint::ReliesOnRepairedCopy, 8)]);
     }
 
     #[test]
     #[ignore = "nightly"]
     fn records_are_corrupted_right_after_their_acknowledgement() {
-        check_coverage_points(corruption_after_acknowledgement, &[(CoveragePoint::NewestRecordRots, 12)]);
+        check_coverage_points(corrupt_after_acknowledgement, &[(CoveragePoint::NewestRecordCorrupted, 12)]);
     }
 }

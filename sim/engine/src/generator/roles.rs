@@ -4,7 +4,7 @@
 use super::{changes::size_timeouts_for_all_epochs, combinations::add, rare::has_long_timeouts, sampler::Sampler};
 use crate::scenario::{
     Action, Roles, Scenario, Target, check,
-    faults::{Change, Component, Crash, Isolate, Power, Reconfigure, Retry, Settings, SlowDown, Stop},
+    faults::{Change, Component, Crash, CrashKind, Isolate, Reconfigure, Retry, Settings, SlowDown, Stop},
 };
 use iosdb_core::{ConfiguredRole, Epoch, Nanos, NodeId};
 
@@ -32,7 +32,7 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
             }
         });
     }
-    change_if_valid(scenario, |scenario| scenario.cluster.roles = roles(rng, scenario, false));
+    change_if_valid(scenario, |scenario| scenario.cluster.roles = generate_roles(rng, scenario, false));
     if scenario.cluster.roles.is_empty() {
         let id = *rng.pick(&scenario.cluster.initial_members());
         scenario.cluster.roles.insert(id, ConfiguredRole::Preferred);
@@ -42,7 +42,7 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
         let requests_once = rng.one_in(3);
         let retry = Retry { until: Epoch(rng.range(1, 3) as u32), every: Nanos(timeout / 4).max(Retry::EVERY_MIN) };
         change_if_valid(scenario, |scenario| {
-            let settings = Settings { roles: Some(roles(rng, scenario, true)), ..Settings::default() };
+            let settings = Settings { roles: Some(generate_roles(rng, scenario, true)), ..Settings::default() };
             match requests_once {
                 true => add(scenario, at, Change { node: Target::Leader, settings }),
                 false => add(scenario, at, Reconfigure { retry, settings }),
@@ -54,12 +54,12 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
     if has_crashes && !has_long_timeouts(scenario) {
         for id in scenario.cluster.roles.clone().into_keys() {
             for _ in 0..rng.range(0, 2) {
-                let fault = fault(rng, Target::Node(id), timeout);
+                let fault = generate_fault(rng, Target::Node(id), timeout);
                 add(scenario, rng.uniform_nanos(run / 10, run * 9 / 10), fault);
             }
         }
         if scenario.cluster.roles.values().any(|role| *role == ConfiguredRole::Reader) && rng.one_in(3) {
-            change_if_valid(scenario, |scenario| interrupted_switch(rng, scenario));
+            change_if_valid(scenario, |scenario| add_interrupted_role_switch(rng, scenario));
         }
     }
     size_timeouts_for_all_epochs(scenario);
@@ -67,7 +67,7 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// A change turns all readers into voters and all voters into readers. The old readers are cut off before they learn of
 /// it, so that every member then believes that it is a reader.
-fn interrupted_switch(rng: &mut Sampler, scenario: &mut Scenario) {
+fn add_interrupted_role_switch(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
     let is_reader = |id: &NodeId| scenario.cluster.roles.get(id) == Some(&ConfiguredRole::Reader);
@@ -95,7 +95,7 @@ fn change_if_valid(scenario: &mut Scenario, mut edit: impl FnMut(&mut Scenario))
 
 /// Generates the roles of all members. The number of readers stays about the same as in the initial configuration. If
 /// `is_switch` is set, other members usually become the readers.
-fn roles(rng: &mut Sampler, scenario: &Scenario, is_switch: bool) -> Roles {
+fn generate_roles(rng: &mut Sampler, scenario: &Scenario, is_switch: bool) -> Roles {
     let mut members = scenario.cluster.members();
     let mut roles = scenario.cluster.roles.clone();
     roles.retain(|_, role| *role == ConfiguredRole::Reader);
@@ -120,12 +120,12 @@ fn roles(rng: &mut Sampler, scenario: &Scenario, is_switch: bool) -> Roles {
     roles
 }
 
-fn fault(rng: &mut Sampler, node: Target, timeout: u64) -> Action {
+fn generate_fault(rng: &mut Sampler, node: Target, timeout: u64) -> Action {
     let time = Some(Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 4)));
     let delay = Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 2));
     let fault_duration = time.into();
     match rng.range(0, 4) {
-        0 => Crash { node, power: Power(rng.coin()), restart_after: time }.into(),
+        0 => Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: time }.into(),
         1 => Stop { node, restart_after: time }.into(),
         2 => Isolate { node, fault_duration }.into(),
         3 => SlowDown { node, component: Component::Disk, delay, fault_duration }.into(),

@@ -79,7 +79,7 @@ pub(crate) enum Substream {
     /// Whether the cluster has the default quorum and modes.
     DefaultModes,
     /// Whether a leader fails with a gap in the logs of its followers.
-    Gap,
+    LogGap,
     /// Whether the acceptances of one batch are split between two views.
     SplitQuorum,
     /// Whether a seed of a mixed sweep has the profile `lifecycle`.

@@ -1,7 +1,7 @@
 //! Clusters in which all links, disks or processors are slow, from the start or suddenly.
 
 use super::{
-    cluster::{cluster, workload},
+    cluster::{generate_cluster, generate_workload},
     combinations::add,
     extend_timeouts,
     sampler::Sampler,
@@ -11,14 +11,14 @@ use crate::{
     oracles::availability::Tolerance,
     scenario::{
         Cluster, FaultDuration, Flap, Liveness, Scenario, Target,
-        faults::{Component, Crash, Isolate, Pause, Power, SlowDown, Stop, Transfer},
+        faults::{Component, Crash, CrashKind, Isolate, Pause, SlowDown, Stop, Transfer},
     },
 };
 use iosdb_core::Nanos;
 
 /// A cluster that stays slow for longer than the promised bounds, and loses its leader meanwhile.
-pub(super) fn slow_cluster(rng: &mut Sampler, seed: u64) -> Scenario {
-    let mut cluster = cluster(rng, seed);
+pub(super) fn slow_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
+    let mut cluster = generate_cluster(rng, seed);
     if rng.coin() {
         cluster = Cluster { nodes: *rng.pick(&[3, 5]), ..Cluster::default() };
     }
@@ -27,10 +27,10 @@ pub(super) fn slow_cluster(rng: &mut Sampler, seed: u64) -> Scenario {
     let start = if rng.coin() { 0 } else { rng.uniform_nanos(timeout.0, timeout.0 * 4) };
     for _ in 0..rng.range(1, 2) {
         if rng.one_in(4) {
-            slow_processors(rng, &mut scenario, start);
+            slow_down_processors(rng, &mut scenario, start);
             break;
         }
-        slow_members(rng, &mut scenario, start, None);
+        slow_down_members(rng, &mut scenario, start, None);
     }
     let step = Tolerance::slow(&scenario).step;
     scenario.run = Nanos(start) + step.times(16);
@@ -41,15 +41,19 @@ pub(super) fn slow_cluster(rng: &mut Sampler, seed: u64) -> Scenario {
         0 => add(&mut scenario, at, Transfer { node, to: None }),
         1 => add(&mut scenario, at, Stop { node, restart_after: after }),
         2 => add(&mut scenario, at, Isolate { node, fault_duration: after.into() }),
-        _ => add(&mut scenario, at, Crash { node, power: Power(rng.coin()), restart_after: after }),
+        _ => add(
+            &mut scenario,
+            at,
+            Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: after },
+        ),
     }
     let cluster = &mut scenario.cluster;
     cluster.client_retry = step;
     cluster.client_deadline = step.times(8);
     cluster.session_ttl = step.times(16);
     let ops = rng.log_uniform(16, 300);
-    scenario.workload = workload(rng, &scenario.cluster, scenario.run, ops);
-    scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(30) + step.times(8) };
+    scenario.workload = generate_workload(rng, &scenario.cluster, scenario.run, ops);
+    scenario.liveness = Liveness::StableMembers { nodes: Vec::new(), within: Nanos::secs(30) + step.times(8) };
     extend_timeouts(&mut scenario, true);
     scenario
 }
@@ -59,12 +63,12 @@ pub(super) fn add_slow_period(rng: &mut Sampler, scenario: &mut Scenario) {
     let half = scenario.run.0 / 2;
     let start = rng.uniform_nanos(half / 8, half);
     let duration = rng.uniform_nanos(half / 4, half * 3 / 4);
-    slow_members(rng, scenario, start, Some(Nanos(duration)));
+    slow_down_members(rng, scenario, start, Some(Nanos(duration)));
 }
 
 /// Slows the links or the disks of all members, up to the limits that Ios promises to tolerate: with default settings,
 /// a round trip of 2 s and a sync of 5 s.
-fn slow_members(rng: &mut Sampler, scenario: &mut Scenario, start: u64, duration: Option<Nanos>) {
+fn slow_down_members(rng: &mut Sampler, scenario: &mut Scenario, start: u64, duration: Option<Nanos>) {
     let timeout = scenario.cluster.options.election_timeout.0;
     // The delay of links applies four times per round trip: at each of the two members, once in each direction.
     let (component, longest) = *rng.pick(&[(Component::Links, timeout), (Component::Disk, timeout * 10)]);
@@ -77,7 +81,7 @@ fn slow_members(rng: &mut Sampler, scenario: &mut Scenario, start: u64, duration
 }
 
 /// Each process runs for only a part of each period, as in a container that has used up its quota.
-fn slow_processors(rng: &mut Sampler, scenario: &mut Scenario, start: u64) {
+fn slow_down_processors(rng: &mut Sampler, scenario: &mut Scenario, start: u64) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let pause = rng.log_uniform_nanos(timeout / 6, timeout * 3 / 2);
     let flap = Flap { times: 200, gap: Nanos(rng.uniform_nanos(pause / 8, pause)) };

@@ -10,7 +10,7 @@ use super::sampler::Sampler;
 use crate::choice::round_to_two_digits;
 use crate::scenario::{
     Action, Condition, Line, Links, Order, Scenario, Target,
-    faults::{Crash, Heal, Isolate, Pause, Power, Restart, Resume},
+    faults::{Crash, CrashKind, Heal, Isolate, Pause, Restart, Resume},
 };
 use iosdb_core::{Nanos, NodeId, NodeSet, Time};
 
@@ -18,8 +18,8 @@ use iosdb_core::{Nanos, NodeId, NodeSet, Time};
 const RUN_TIMEOUTS_MIN: u64 = 32;
 
 /// Keeps faults away from the stable members, if the quorum system permits the other members to fail.
-pub(super) fn spared_core(rng: &mut Sampler, scenario: &mut Scenario) {
-    let non_stable = non_stable_members(rng, scenario);
+pub(super) fn spare_stable_members(rng: &mut Sampler, scenario: &mut Scenario) {
+    let non_stable = pick_non_stable_members(rng, scenario);
     if non_stable.is_empty() {
         return;
     }
@@ -34,16 +34,17 @@ pub(super) fn spared_core(rng: &mut Sampler, scenario: &mut Scenario) {
     // Clients spread their operations over the whole run.
     let in_flight_total = u64::from(scenario.cluster.clients) * u64::from(scenario.workload.in_flight);
     let pace = run * in_flight_total / u64::from(scenario.workload.ops) * 3 / 2;
-    scenario.workload.think = (Nanos::ZERO, Nanos(round_to_two_digits(pace.max(1))));
+    scenario.workload.think_time = (Nanos::ZERO, Nanos(round_to_two_digits(pace.max(1))));
 
     let targets_non_stable = |action: &Action| {
         !action.empties_disk() && matches!(action.target(), Some(Target::Node(node)) if non_stable.contains(node))
     };
     scenario.plan.retain(|line| {
         let is_early = matches!(line.condition, Condition::At(at) if at.0 < healed_at);
-        // `Heal` does not end a `Miscount`, the fault that makes a member report wrong state hashes. So even an early
-        // `Miscount` is removed, unless its target is a non-stable member.
-        targets_non_stable(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
+        // `Heal` does not end a `ReportWrongHashes`, the fault that makes a member report wrong state hashes. So even
+        // an early `ReportWrongHashes` is removed, unless its target is a non-stable member.
+        targets_non_stable(&line.action)
+            || is_early && !matches!(line.action, Action::ReportWrongHashes(_) | Action::Rerank(_))
     });
     let mut add_line = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
@@ -66,14 +67,14 @@ pub(super) fn spared_core(rng: &mut Sampler, scenario: &mut Scenario) {
             match rng.range(0, 2) {
                 0 => Isolate { node, fault_duration: duration.into() }.into(),
                 1 => Pause { node, fault_duration: duration.into() }.into(),
-                _ => Crash { node, power: Power(rng.coin()), restart_after: duration }.into(),
+                _ => Crash { node, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: duration }.into(),
             },
         );
     }
 }
 
 /// A set of members that may all fail at once, because the remaining members contain a quorum of each phase.
-fn non_stable_members(rng: &mut Sampler, scenario: &Scenario) -> NodeSet {
+fn pick_non_stable_members(rng: &mut Sampler, scenario: &Scenario) -> NodeSet {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();
     let first = rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8;
@@ -95,6 +96,6 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn stable_members_serve_while_others_fail() {
-        check_coverage_points(spared_core, &[(CoveragePoint::ServedDuringFaults, 12)]);
+        check_coverage_points(spare_stable_members, &[(CoveragePoint::ServedDuringFaults, 12)]);
     }
 }

@@ -4,7 +4,7 @@
 use crate::{
     scenario::{
         Action, Call, Condition, Line, Scenario, Target, check,
-        faults::{Crash, Downgrade, Power, Stop, Upgrade},
+        faults::{Crash, CrashKind, Downgrade, Stop, Upgrade},
     },
     system_under_test::RAISE_KEYWORD,
 };
@@ -15,7 +15,7 @@ const DOWNTIME: Nanos = Nanos::millis(10);
 /// Adds the operator's actions to a generated scenario. The cluster is first raised to the version of the binary that
 /// it starts with. Any request may be rejected or lost, so each is repeated. Returns the scenario unchanged if the
 /// result would be invalid.
-pub(crate) fn with_operator(scenario: &Scenario, old_version: Option<u32>, version: u32) -> Scenario {
+pub(crate) fn with_upgrade_actions(scenario: &Scenario, old_version: Option<u32>, version: u32) -> Scenario {
     let at = |percent: u64, action| Line { condition: Condition::At(Time(scenario.run.0 / 100 * percent)), action };
     let raises = |percents: [u64; 3], version: u32| {
         let call = Call { access: Access::Write, arguments: vec![RAISE_KEYWORD.into(), version.to_string().into()] };
@@ -24,7 +24,7 @@ pub(crate) fn with_operator(scenario: &Scenario, old_version: Option<u32>, versi
     let install = |percent: u64, node: Target, is_new: bool| {
         let restart_after = Some(DOWNTIME);
         let restart = match (scenario.seed ^ percent).is_multiple_of(3) {
-            true => Crash { node, power: Power(false), restart_after }.into(),
+            true => Crash { node, crash_kind: CrashKind::Process, restart_after }.into(),
             false => Stop { node, restart_after }.into(),
         };
         [at(percent, if is_new { Upgrade { node }.into() } else { Downgrade { node }.into() }), at(percent, restart)]

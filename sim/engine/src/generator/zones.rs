@@ -3,7 +3,7 @@
 use super::{combinations::add, rare::has_long_timeouts, sampler::Sampler};
 use crate::scenario::{
     Action, Endpoint, Scenario, Target,
-    faults::{Crash, Power},
+    faults::{Crash, CrashKind},
 };
 use iosdb_core::Nanos;
 
@@ -25,7 +25,7 @@ pub(super) fn lose_zone(rng: &mut Sampler, scenario: &mut Scenario) {
     }
     let zone = scenario.sites.zone_of(Endpoint::Node(*rng.pick(&members))).expect("each member has a zone");
     let lost = scenario.sites.members(zone);
-    let power = Power(rng.coin());
+    let crash_kind = CrashKind::power_loss_if(rng.coin());
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout;
     let mut at = rng.uniform_nanos(run / 10, run);
@@ -40,6 +40,6 @@ pub(super) fn lose_zone(rng: &mut Sampler, scenario: &mut Scenario) {
         scenario.workload.ops = (u64::from(scenario.workload.ops) * longer.0 / run) as u32;
     }
     for id in lost.iter() {
-        add(scenario, at, Crash { node: Target::Node(id), power, restart_after: Some(length) });
+        add(scenario, at, Crash { node: Target::Node(id), crash_kind, restart_after: Some(length) });
     }
 }

@@ -18,7 +18,7 @@ use iosdb_core::{
 use std::{collections::BTreeMap, num::NonZeroU32};
 
 /// A user may send this much time's worth of requests at once.
-const BURST: Nanos = Nanos::secs(1);
+const BURST_DURATION: Nanos = Nanos::secs(1);
 
 /// Checks the rate limits and watch limits of users, and the expiry of a member's copy of the permissions.
 #[derive(Debug, Default)]
@@ -54,20 +54,22 @@ impl Usage {
             self.read_until = now;
         }
         let [rate, watches_max] = [limits.requests_per_second, limits.watches].map(|limit| limit.map(NonZeroU32::get));
-        let cost = rate.map_or(Nanos::ZERO, |rate| Nanos(BURST.0 / u64::from(rate)));
+        let cost = rate.map_or(Nanos::ZERO, |rate| Nanos(BURST_DURATION.0 / u64::from(rate)));
         self.sent_until = self.sent_until.max(now) + cost;
         self.watches += u32::from(matches!(body, Body::Watch { .. }));
         if let (Body::Read { .. }, None) = (body, rejection) {
             self.read_until = self.read_until.max(now) + cost;
         }
         match rejection {
-            Some(&Rejection::RateLimited { limit, .. }) if rate != Some(limit) || self.sent_until <= now + BURST => {
+            Some(&Rejection::RateLimited { limit, .. })
+                if rate != Some(limit) || self.sent_until <= now + BURST_DURATION =>
+            {
                 Err("refuses a request within the user's rate")
             }
             Some(&Rejection::TooManyWatches { limit }) if watches_max != Some(limit) || self.watches <= limit => {
                 Err("refuses a watch within the user's limit")
             }
-            None if self.read_until > now + BURST => Err("admits a read beyond the user's rate"),
+            None if self.read_until > now + BURST_DURATION => Err("admits a read beyond the user's rate"),
             _ => Ok(()),
         }
     }
@@ -78,7 +80,7 @@ impl Allowances {
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             _ if !event.scenario.workload.users => {}
-            Kind::Starts(id) => {
+            Kind::MemberStarting(id) => {
                 self.usage.retain(|(member, _), _| *member != id);
                 self.leaderless_since.remove(&id);
             }
@@ -118,7 +120,7 @@ impl Allowances {
             && matches!(request.body, Body::Read { mode: ReadMode::Stale, .. })
             && state.authorize(caller, Action::Use(ClusterPermission::Monitor)).is_err()
         {
-            event.tally().coverage.insert(CoveragePoint::RightsOutdated);
+            event.tally().coverage.insert(CoveragePoint::PermissionsOutdated);
             result = result.and(rejection.map(drop).ok_or("trusts its copy of the rights for too long"));
         }
         result.or_else(|problem| {

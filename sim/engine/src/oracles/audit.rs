@@ -32,21 +32,25 @@ impl Audit {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
-            Kind::Audited { id, config, .. } => {
+            Kind::AuditDue { id, config, .. } => {
                 let Some(node) = event.cluster.node(id) else { return Ok(()) };
-                event.count(Oracle::Audit);
+                event.count_check(Oracle::Audit);
                 let files = event.cluster.disk(id).files().expect("a simulated disk can be listed");
                 let files: Vec<_> = files.into_iter().map(|(file, _)| file).collect();
                 node.audit(&files)
                     .and_then(|()| audit_report(node, event.ghost, event.model(), &config.options))
                     .and_then(|()| audit_offered_snapshot(node, event.model()))
                     .and_then(|()| event.model().check_state(event, id, node.applied()).map_err(Inconsistency))
-                    .and_then(
-                        |()| if has_lost_state(&node.status()) { Ok(()) } else { self.compare(node.membership()) },
-                    )
+                    .and_then(|()| {
+                        if has_lost_state(&node.status()) {
+                            Ok(())
+                        } else {
+                            self.check_membership_agrees(node.membership())
+                        }
+                    })
                     .or_else(|problem| event.violation(Oracle::Audit, format!("{id}: {problem}")))
             }
-            Kind::ClientsLeft { id, local_time, inputs, gateway } => {
+            Kind::AllClientsDisconnected { id, local_time, inputs, gateway } => {
                 audit_without_clients(event.member(id), local_time, inputs, gateway).or_else(|problem| {
                     event.violation(Oracle::Audit, format!("{id}, after its clients have left: {problem}"))
                 })
@@ -56,7 +60,7 @@ impl Audit {
     }
 
     /// Checks that a member's membership report agrees with the first report for the same commit index or epoch.
-    fn compare(&mut self, membership: Membership) -> AuditResult {
+    fn check_membership_agrees(&mut self, membership: Membership) -> AuditResult {
         let Membership { commit_index, in_force, level, voters, reservations, .. } = membership;
         let settings = (level, reservations);
         let first = self.settings.entry(commit_index).or_insert_with(|| settings.clone());
@@ -96,12 +100,13 @@ fn audit_without_clients(member: Member<'_>, now: Time, inputs: &[Input], gatewa
 
 /// Compares the figures that a member reports to operators with what the ghost knows.
 fn audit_report(node: &Node<AnyService>, ghost: &Ghost, model_check: &ModelCheck, options: &Options) -> AuditResult {
-    let Report { status, queued, kept, kept_bytes, lag, usage, .. } = node.report();
+    let Report { status, queued_commands: queued, log_entries: kept, log_bytes: kept_bytes, lag, usage, .. } =
+        node.report();
     if let Some(executed) = ghost.outcome(status.applied) {
         audit::compare("reported state hash", status.state_hash, executed.state_hash)?;
         audit::compare("reported log time", status.log_time, executed.log_time)?;
     }
-    let indexes = [status.applied, status.commit_index, status.last.min(ghost.chosen_prefix())];
+    let indexes = [status.applied, status.commit_index, status.last_index.min(ghost.chosen_prefix())];
     audit::require(indexes.is_sorted(), "the reported indexes contradict each other, or the chosen prefix")?;
     let possible_lags = status.commit_index.0 - status.applied.0..=ghost.chosen_prefix().0 - status.applied.0;
     audit::require(lag.is_none_or(|lag| possible_lags.contains(&lag)), "the reported lag is impossible")?;
@@ -152,7 +157,7 @@ mod tests {
         };
         let mut audit = Audit::default();
         for (level, nonce, agrees) in [(1, 1, true), (1, 1, true), (2, 1, false), (1, 2, false)] {
-            assert_eq!(audit.compare(membership(level, DataDirectoryId(nonce))).is_ok(), agrees);
+            assert_eq!(audit.check_membership_agrees(membership(level, DataDirectoryId(nonce))).is_ok(), agrees);
         }
     }
 }

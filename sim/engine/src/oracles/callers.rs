@@ -43,7 +43,7 @@ pub fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
 
 /// Describes the first write in `batch` that carries a caller who never sent that write. Callers are compared field by
 /// field, to ignore the "relayed" flag that a member sets on the callers of requests from its gateway.
-fn wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c [Caller]) -> Option<String> {
+fn describe_wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c [Caller]) -> Option<String> {
     let is_same = |left: CallerRef<'_>, right: CallerRef<'_>| {
         let parts = |caller| (CallerRef::principal(caller), caller.address(), caller.program());
         left == right || parts(left) == parts(right)
@@ -72,7 +72,7 @@ impl Callers {
             true => event.model().writes.get(&key).map_or(&[][..], |write| &write.callers),
             false => std::slice::from_ref(caller_of(session, sequence)),
         };
-        let wrong_caller = |batch| wrong_caller(batch, callers_of);
+        let wrong_caller = |batch| describe_wrong_caller(batch, callers_of);
         let mismatch = match message {
             PeerMessage::Accept { batch, .. }
             | PeerMessage::Delegate { batch, .. }
@@ -102,7 +102,7 @@ mod tests {
                 caller.borrowed(),
                 &Command::Request { session, sequence, acked: Sequence(0), payload: "".into() },
             );
-            wrong_caller(&batch.finish(Timestamp::without_leader(Time::ZERO)), |_| &CALLERS[1..2])
+            describe_wrong_caller(&batch.finish(Timestamp::without_leader(Time::ZERO)), |_| &CALLERS[1..2])
         };
         assert_eq!(check(caller_of(session, sequence)), None);
         assert!(check(&Caller::ANONYMOUS).unwrap().contains("anonymous, not [ada@10.0.0.1:4000 (ios)]"));

@@ -55,7 +55,7 @@ impl ClientChecks {
                 check.step = (check.record_input(event.now, input), event.cluster.client(client).cluster().is_some());
             }
             Kind::ClientStepped { client, outputs } => {
-                event.count(Oracle::Client);
+                event.count_check(Oracle::Client);
                 let checked = self.0[usize::from(client)].check_step(event.cluster.client(client), event.now, outputs);
                 checked.or_else(|problem| event.violation(Oracle::Client, format!("c{client} {problem}")))?;
             }

@@ -19,12 +19,12 @@ impl Clones {
             return event.violation(Oracle::Copies, format!("{peer} has stopped a process of {id}, but is no voter"));
         }
         let Kind::CloneHandshake { id, peer, started_at, is_admitted } = event.kind else { return Ok(()) };
-        let since = event.now - event.timeouts(REJECTION_TIMEOUTS);
+        let since = event.now - event.election_timeouts(REJECTION_TIMEOUTS);
         let healthy = event.availability().healthy_set(since);
         if !healthy.contains(id) || !healthy.contains(peer) {
             return Ok(());
         }
-        event.count(Oracle::Copies);
+        event.count_check(Oracle::Copies);
         if is_admitted || started_at <= since {
             return event
                 .violation(Oracle::Copies, format!("a clone of {id} is not stopped, although {peer} hears {id}"));
@@ -36,7 +36,7 @@ impl Clones {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
+    use crate::oracles::fixture::{Fixture, violated_oracle_of};
     use iosdb_core::{Nanos, NodeId, Time};
 
     #[test]
@@ -45,7 +45,7 @@ mod tests {
         fixture.now = Time::ZERO + Nanos::secs(60);
         let check = |started_at, is_admitted| {
             let kind = Kind::CloneHandshake { id: NodeId(0), peer: NodeId(1), started_at, is_admitted };
-            violated(Clones.observe(&fixture.event(kind)))
+            violated_oracle_of(Clones.observe(&fixture.event(kind)))
         };
         assert_eq!(check(fixture.now, false), None);
         assert_eq!([check(fixture.now, true), check(Time::ZERO, false)], [Some(Oracle::Copies); 2]);
@@ -56,7 +56,7 @@ mod tests {
         let fixture = Fixture::new("");
         let check = |is_voter| {
             let kind = Kind::CloneStops { id: NodeId(0), peer: NodeId(1), is_voter };
-            violated(Clones.observe(&fixture.event(kind)))
+            violated_oracle_of(Clones.observe(&fixture.event(kind)))
         };
         assert_eq!([check(true), check(false)], [None, Some(Oracle::Copies)]);
     }

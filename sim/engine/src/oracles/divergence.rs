@@ -14,7 +14,7 @@ pub struct Divergence(BTreeMap<(NodeId, NodeId), Reports>);
 #[derive(Default)]
 struct Reports {
     /// The highest index for which the member has reported a correct hash.
-    agreed: Index,
+    highest_agreed_index: Index,
     /// The voters at the time when the member last reported a wrong hash.
     voters_at_mismatch: Option<NodeSet>,
 }
@@ -30,15 +30,18 @@ impl Divergence {
             } => {
                 let reports = self.0.entry((id, *from)).or_default();
                 if event.ghost.outcome(checkpoint.0).is_some_and(|outcome| outcome.state_hash == checkpoint.1) {
-                    reports.agreed = reports.agreed.max(checkpoint.0);
+                    reports.highest_agreed_index = reports.highest_agreed_index.max(checkpoint.0);
                 } else {
                     reports.voters_at_mismatch =
                         event.cluster.node(id).map(|node| node.configuration().spec().voters());
                 }
             }
             Kind::Sent { from, to, message: PeerMessage::Diverged { index, .. }, .. } => {
-                event.count(Oracle::Divergence);
-                let others = self.0.iter().filter(|((leader, _), reports)| *leader == from && reports.agreed >= *index);
+                event.count_check(Oracle::Divergence);
+                let others = self
+                    .0
+                    .iter()
+                    .filter(|((leader, _), reports)| *leader == from && reports.highest_agreed_index >= *index);
                 let agreeing = others.map(|((_, member), _)| *member).collect::<NodeSet>().with(from);
                 let voters = self.0.get(&(from, to)).and_then(|reports| reports.voters_at_mismatch);
                 if voters.is_none_or(|voters| 2 * agreeing.intersection(voters).len() <= voters.len()) {
@@ -55,7 +58,7 @@ impl Divergence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
+    use crate::oracles::fixture::{Fixture, violated_oracle_of};
 
     #[test]
     fn an_earlier_agreement_does_not_count() {
@@ -63,11 +66,13 @@ mod tests {
         let [from, to, other] = [0, 1, 2].map(NodeId);
         let message = &PeerMessage::Diverged { index: Index(128), state_hash: 0 };
         let check = |agreed| {
-            let wrong =
-                Reports { agreed: Index::ZERO, voters_at_mismatch: Some([from, to, other].into_iter().collect()) };
-            let correct = Reports { agreed: Index(agreed), voters_at_mismatch: None };
+            let wrong = Reports {
+                highest_agreed_index: Index::ZERO,
+                voters_at_mismatch: Some([from, to, other].into_iter().collect()),
+            };
+            let correct = Reports { highest_agreed_index: Index(agreed), voters_at_mismatch: None };
             let mut oracle = Divergence([((from, to), wrong), ((from, other), correct)].into());
-            violated(oracle.observe(&fixture.event(Kind::Sent { from, to, message, bytes: 0 })))
+            violated_oracle_of(oracle.observe(&fixture.event(Kind::Sent { from, to, message, bytes: 0 })))
         };
         assert_eq!([64, 128].map(check), [Some(Oracle::Divergence), None]);
     }

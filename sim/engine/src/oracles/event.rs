@@ -3,7 +3,7 @@
 use super::{
     Verdict,
     availability::Availability,
-    health::Injected,
+    health::InjectedFaults,
     message_budget::Progress,
     model_check::ModelCheck,
     view::{ClusterView, Member},
@@ -24,7 +24,7 @@ use iosdb_core::{
     journal::Recovered,
     message::{ClientRequest, ClientResponse, PeerMessage, Quarantine},
 };
-use iosdb_store::recipes::End;
+use iosdb_store::recipes::EndReason;
 use std::cell::{RefCell, RefMut};
 
 /// Something that has happened in a run, together with a read-only view of the run at that time.
@@ -37,13 +37,13 @@ pub struct Event<'a> {
     pub scenario: &'a Scenario,
     pub cluster: &'a dyn ClusterView,
     pub ghost: &'a Ghost,
-    pub earlier: Earlier<'a>,
+    pub dependencies: OracleDependencies<'a>,
     pub tally: &'a RefCell<Tally>,
 }
 
 /// The oracles on which other oracles depend. Each is `Some` once it has observed the event itself.
 #[derive(Clone, Copy, Default)]
-pub struct Earlier<'a> {
+pub struct OracleDependencies<'a> {
     pub model: Option<&'a ModelCheck>,
     pub availability: Option<&'a Availability>,
 }
@@ -76,22 +76,22 @@ pub enum Kind<'a> {
     WorkDone(&'a Progress),
     RepairPolled { stable: NodeSet, is_overdue: bool },
     /// After the loss of a zone, a recovery from copies of the other disks has rebuilt the state up to `applied`.
-    RebuiltWithout { lost: NodeSet, applied: Index },
+    RebuiltAfterZoneLoss { lost: NodeSet, applied: Index },
     /// The run is over, without a violation so far.
-    Ended,
+    RunEnded,
 
     // ---- Members.
-    Starts(NodeId),
+    MemberStarting(NodeId),
     /// The member has read its disk. `is_expected` is true if injected corruption explains what its recovery found.
     Opened { id: NodeId, recovered: &'a Recovered, is_expected: bool },
     OpenFailed { id: NodeId, error: &'a OpenError, is_expected: bool },
     RejectedCopyOpened(NodeId),
     Quarantined { id: NodeId, reason: &'a Quarantine, is_rolled_back: bool },
-    Fenced { id: NodeId, fault: &'a Fault, injected: Injected },
+    Fenced { id: NodeId, fault: &'a Fault, injected: InjectedFaults },
     ShutDown(NodeId),
-    Pauses(NodeId),
+    MemberPausing(NodeId),
     /// The member's process is about to exit or to be killed.
-    Stops(NodeId),
+    MemberExiting(NodeId),
     /// A fault of the member begins, or has just ended.
     Disturbed(NodeId),
     /// A pause or a slowdown of the member begins or ends.
@@ -110,12 +110,12 @@ pub enum Kind<'a> {
     Stepped { id: NodeId, local_time: Time, unix_ns: Option<u64>, outputs: &'a [Output] },
     NodeEvent { id: NodeId, node_event: &'a NodeEvent },
     /// This change of the store has been executed for the first time, by whichever member got there first.
-    Changed(&'a iosdb_store::Event<'a>),
+    StoreChanged(&'a iosdb_store::Event<'a>),
     /// The member is due for the checks that are too expensive to run at every event.
-    Audited { id: NodeId, config: &'a NodeConfig, was_ever_corrupted: bool },
+    AuditDue { id: NodeId, config: &'a NodeConfig, was_ever_corrupted: bool },
     /// The run is over, and all clients have disconnected. `inputs` report these disconnections to the node. `gateway`
     /// has the remaining sizes of the gateway's tables.
-    ClientsLeft { id: NodeId, local_time: Time, inputs: &'a [Input], gateway: &'a [(&'static str, usize)] },
+    AllClientsDisconnected { id: NodeId, local_time: Time, inputs: &'a [Input], gateway: &'a [(&'static str, usize)] },
     DiskCorrupted(NodeId),
     DiskSubmitted { id: NodeId, latency: Nanos },
     /// A disk of limited throughput reads or writes a part of a snapshot.
@@ -130,16 +130,16 @@ pub enum Kind<'a> {
     Received { to: NodeId, message: &'a PeerMessage, bytes: u64 },
     LinkDisturbed { from: NodeId, to: NodeId, until: Time },
     /// The member sends or receives a chunk of a large message.
-    BulkMoved(NodeId),
-    Buffered { link: (u8, u8), drained_at: Time },
-    Overflowed { link: (u8, u8), queued_bytes: u64, budget: u64 },
+    BulkChunkTransferred(NodeId),
+    FrameBuffered { link: (u8, u8), drained_at: Time },
+    SendBufferOverflowed { link: (u8, u8), queued_bytes: u64, budget: u64 },
 
     // ---- Requests.
     RequestSent { to: NodeId, bytes: u64 },
     /// Like `Routed`, for a frame between a client and a member in either direction. `connections` is the number of
     /// connections opened so far.
     ClientFrameRouted { client: u8, member: NodeId, arrives_at: Option<Time>, connections: u64 },
-    Requested { id: NodeId, connection: ConnectionId, request: &'a ClientRequest },
+    RequestReceived { id: NodeId, connection: ConnectionId, request: &'a ClientRequest },
     /// An operator's request arrives, directly or through a gateway.
     OperatorRequested,
     ChangeRequested(&'a Change),
@@ -161,7 +161,7 @@ pub enum Kind<'a> {
     /// An operator has copied a whole snapshot of the member.
     BackupCopied(NodeId),
     /// A client's lock, leadership, permit or observation of an election has ended.
-    RecipeEnded { client: u8, end: &'a End },
+    RecipeEnded { client: u8, end: &'a EndReason },
     /// A placeholder for the events that a workload creates for its own checks. Other oracles never see it.
     Workload,
 
@@ -170,7 +170,7 @@ pub enum Kind<'a> {
     /// A throttle begins or ends.
     RateChanged,
     /// Any fault of the plan begins or ends.
-    FaultActed(&'a Action),
+    FaultBeganOrEnded(&'a Action),
     /// A periodic check under load. `has_fault` is true if a fault other than a throttle or a stopped member is in
     /// effect.
     LoadSample { has_fault: bool },
@@ -185,7 +185,7 @@ impl<'a> Event<'a> {
     }
 
     /// Counts one check of `oracle`, so that a sweep can tell whether the oracle has checked anything.
-    pub fn count(&self, oracle: Oracle) {
+    pub fn count_check(&self, oracle: Oracle) {
         self.tally().checks.count(oracle);
     }
 
@@ -199,7 +199,7 @@ impl<'a> Event<'a> {
     }
 
     /// The duration of `count` election timeouts.
-    pub fn timeouts(&self, count: u64) -> Nanos {
+    pub fn election_timeouts(&self, count: u64) -> Nanos {
         self.scenario.cluster.options.election_timeout.times(count)
     }
 
@@ -214,7 +214,7 @@ impl<'a> Event<'a> {
 
     /// The member that leads the highest view.
     pub fn leader(&self) -> Option<NodeId> {
-        self.members().filter_map(|member| Some((member.leading?, member.id))).max().map(|(_, id)| id)
+        self.members().filter_map(|member| Some((member.led_view?, member.id))).max().map(|(_, id)| id)
     }
 
     /// The member's applied index, or zero while the member is down.
@@ -223,10 +223,10 @@ impl<'a> Event<'a> {
     }
 
     pub fn model(&self) -> &'a ModelCheck {
-        self.earlier.model.expect("an oracle comes after those that it builds on")
+        self.dependencies.model.expect("an oracle comes after those that it builds on")
     }
 
     pub fn availability(&self) -> &'a Availability {
-        self.earlier.availability.expect("an oracle comes after those that it builds on")
+        self.dependencies.availability.expect("an oracle comes after those that it builds on")
     }
 }

@@ -1,7 +1,7 @@
 //! A cluster that never runs, for the unit tests of oracles. Each test constructs the events itself.
 
 use super::{
-    Earlier, Event, Kind, Tally, Verdict,
+    Event, Kind, OracleDependencies, Tally, Verdict,
     availability::Availability,
     model_check::ModelCheck,
     view::{ClusterView, Member, OperationRecord},
@@ -32,7 +32,7 @@ pub struct Fixture {
 }
 
 /// The oracle that has reported a violation, if any.
-pub fn violated(verdict: Verdict) -> Option<Oracle> {
+pub fn violated_oracle_of(verdict: Verdict) -> Option<Oracle> {
     verdict.err().map(|violation| violation.oracle)
 }
 
@@ -81,8 +81,8 @@ impl Fixture {
 
     pub fn event<'a>(&'a self, kind: Kind<'a>) -> Event<'a> {
         let Self { now, scenario, ghost, tally, model, availability, .. } = self;
-        let earlier = Earlier { model: Some(model), availability: Some(availability) };
-        Event { kind, now: *now, is_safety_phase: true, scenario, cluster: self, ghost, earlier, tally }
+        let dependencies = OracleDependencies { model: Some(model), availability: Some(availability) };
+        Event { kind, now: *now, is_safety_phase: true, scenario, cluster: self, ghost, dependencies, tally }
     }
 }
 
@@ -91,8 +91,8 @@ impl ClusterView for Fixture {
         Member {
             id,
             node: self.nodes.get(usize::from(id.0)),
-            leading: (id == self.leader).then_some(View { round: 1, node: id }),
-            level: SYNTHETIC_FEATURE_LEVEL,
+            led_view: (id == self.leader).then_some(View { round: 1, node: id }),
+            max_feature_level: SYNTHETIC_FEATURE_LEVEL,
             paused: false,
             is_stopping: false,
             has_flipped_bit: false,

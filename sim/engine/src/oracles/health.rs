@@ -6,7 +6,7 @@ use iosdb_core::{Fault, NodeId, message::Quarantine};
 
 /// The injected faults that allow a member to halt.
 #[derive(Clone, Copy)]
-pub struct Injected {
+pub struct InjectedFaults {
     /// A write of this incarnation has failed.
     pub disk_error: bool,
     /// The member's disk has been rolled back to an earlier state.
@@ -22,8 +22,8 @@ pub struct Health;
 impl Health {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
-        if let Kind::Starts(_) | Kind::Fenced { .. } = event.kind {
-            event.count(Oracle::Health);
+        if let Kind::MemberStarting(_) | Kind::Fenced { .. } = event.kind {
+            event.count_check(Oracle::Health);
         }
         let text = match event.kind {
             Kind::Fenced { id, fault, injected } if !is_justified(event, id, fault, injected) => {
@@ -45,7 +45,7 @@ impl Health {
     }
 }
 
-fn is_justified(event: &Event<'_>, id: NodeId, fault: &Fault, injected: Injected) -> bool {
+fn is_justified(event: &Event<'_>, id: NodeId, fault: &Fault, injected: InjectedFaults) -> bool {
     match fault {
         Fault::Disk { .. } => injected.disk_error,
         Fault::Superseded { .. } => injected.rollback,

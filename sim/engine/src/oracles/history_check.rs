@@ -9,7 +9,7 @@
 use super::{Event, Kind, Verdict, view::Origin};
 use crate::{
     choice::Stream,
-    describe::cited,
+    describe::format_for_violation,
     oracle::{Oracle, Violation},
     outcome::Counter,
     system_under_test::{ClientOperation, ServiceUnderTest, Step},
@@ -40,10 +40,13 @@ impl HistoryCheck {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
-            Kind::Ended => self.check_history(event),
+            Kind::RunEnded => self.check_history(event),
             Kind::OperationEnded { position, outcome, is_readable: false } => {
                 let client = event.cluster.records()[position].client;
-                let text = format!("c{client} got a reply that the store cannot have produced: {}", cited(&outcome));
+                let text = format!(
+                    "c{client} got a reply that the store cannot have produced: {}",
+                    format_for_violation(&outcome)
+                );
                 event.violation(Oracle::Linearizability, text)
             }
             _ => Ok(()),
@@ -52,7 +55,7 @@ impl HistoryCheck {
 
     /// Checks the history of a run that has no other violation.
     fn check_history(&self, event: &Event<'_>) -> Verdict {
-        event.count(Oracle::Linearizability);
+        event.count_check(Oracle::Linearizability);
         if let Some(system_under_test) = &self.system_under_test {
             return self.check_system_under_test(event, system_under_test);
         }
@@ -99,7 +102,7 @@ impl HistoryCheck {
             },
             is_rejected: operation.outcome == history::Outcome::NotDone,
         });
-        if let Err(text) = system_under_test.check(&calls.collect::<Vec<_>>(), &steps(event)) {
+        if let Err(text) = system_under_test.check(&calls.collect::<Vec<_>>(), &executed_steps(event)) {
             return event.violation(Oracle::Linearizability, text);
         }
         Ok(())
@@ -108,7 +111,7 @@ impl HistoryCheck {
     /// The operations that took effect, in log order. Each is given by its position in the history.
     fn execution_order(&self, event: &Event<'_>) -> Vec<usize> {
         let executed = executed_writes(event).into_iter().map(|(_, position)| position);
-        if !event.scenario.has_outside_writes() {
+        if !event.scenario.has_unrecorded_writes() {
             return executed.collect();
         }
         let records = event.cluster.records();
@@ -137,7 +140,7 @@ fn executed_writes(event: &Event<'_>) -> Vec<(Index, usize)> {
 }
 
 /// What the service has executed, in log order: each advance of log time, and each write.
-fn steps(event: &Event<'_>) -> Vec<Step> {
+fn executed_steps(event: &Event<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut writes = executed_writes(event).into_iter().peekable();
     let mut previous_time = Time::ZERO;
@@ -177,7 +180,7 @@ fn reply_of(reply: &CommandReply) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
+    use crate::oracles::fixture::{Fixture, violated_oracle_of};
     use history::{Data, Metadata, Outcome, StoreCommand};
 
     #[test]
@@ -192,8 +195,8 @@ mod tests {
             let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
             let replies = vec![CommandReply::Value { value: data(value), metadata }];
             fixture.history.end(4, get, Outcome::Done { revision: Some(1), answers: replies });
-            let verdict = HistoryCheck { system_under_test: None }.observe(&fixture.event(Kind::Ended));
-            assert_eq!(violated(verdict), expected);
+            let verdict = HistoryCheck { system_under_test: None }.observe(&fixture.event(Kind::RunEnded));
+            assert_eq!(violated_oracle_of(verdict), expected);
             assert_eq!(fixture.tally.borrow().checks.get(Oracle::Linearizability), 1);
         }
     }

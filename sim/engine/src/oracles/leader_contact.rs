@@ -32,7 +32,7 @@ impl LeaderContacts {
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let options = &event.scenario.cluster.options;
         match event.kind {
-            Kind::Stops(id) => self.0[usize::from(id.0)] = LeaderContact::default(),
+            Kind::MemberExiting(id) => self.0[usize::from(id.0)] = LeaderContact::default(),
             Kind::StepBegins { id, local_time, input } => {
                 let node = event.cluster.node(id).expect("only a running member takes a step");
                 self.0[usize::from(id.0)].on_input(local_time, options, node, input);
@@ -77,7 +77,7 @@ impl LeaderContact {
             Input::Peer { from: leader, message: PeerMessage::Heartbeat { .. } } => {
                 let status = node.status();
                 let may_suspect_at = now + options.election_timeout;
-                let has_uncommitted_batch = status.last > status.commit_index;
+                let has_uncommitted_batch = status.last_index > status.commit_index;
                 self.arriving = Some(Heartbeat { leader, arrived_at: now, may_suspect_at, has_uncommitted_batch });
                 if self.commit_index_since.0 != status.commit_index || !has_uncommitted_batch {
                     self.commit_index_since = (status.commit_index, now);

@@ -15,10 +15,10 @@ use std::{collections::BTreeMap, fmt::Debug};
 /// The prefix of the locks that etcd clients take without a lease, and never release.
 pub const ABANDONED_LOCKS: &str = "etcd/abandoned/";
 /// How many consecutive censuses are compared. Five censuses span four periods.
-const CENSUSES: usize = 5;
+const COMPARED_CENSUSES: usize = 5;
 
 /// The size up to which the field `name` may grow steadily without counting as a leak.
-fn allowance(name: &str, cluster: &Cluster) -> u64 {
+fn growth_allowance(name: &str, cluster: &Cluster) -> u64 {
     let is_in = |fields: &[&str]| fields.iter().any(|field| name.starts_with(field));
     match name {
         // Ring buffers that take more than an hour to fill.
@@ -69,7 +69,7 @@ impl Leaks {
     pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
         match event.kind {
             _ if !event.scenario.workload.has_bursts() => {}
-            Kind::Stops(id) => {
+            Kind::MemberExiting(id) => {
                 self.members.remove(&id);
                 self.with_snapshot_in_memory.remove(id);
             }
@@ -84,7 +84,7 @@ impl Leaks {
             Kind::NodeEvent { node_event: NodeEvent::Expired { .. }, .. } => {
                 sometimes!(event.tally(), SessionExpired, event.is_safety_phase)
             }
-            Kind::Changed(change) if change.deleted && change.pair.key.starts_with(ABANDONED_LOCKS.as_bytes()) => {
+            Kind::StoreChanged(change) if change.deleted && change.pair.key.starts_with(ABANDONED_LOCKS.as_bytes()) => {
                 sometimes!(event.tally(), DefaultLeaseExpired, event.model().executions.is_empty());
             }
             _ => {}
@@ -105,7 +105,7 @@ impl Leaks {
         census.extend(gateway.iter().map(|(name, size)| (format!("gateway.{name}"), *size as u64)));
         process.censuses.push(census);
         let Some(latest) = process.censuses.last_chunk() else { return Ok(()) };
-        event.count(Oracle::Leak);
+        event.count_check(Oracle::Leak);
         let Some((name, sizes)) = find_leak(latest, &event.scenario.cluster) else { return Ok(()) };
         let sizes = sizes.map(|size| size.to_string()).join(", ");
         event.violation(Oracle::Leak, format!("`{name}` of {id} grows from one quiet period to the next: {sizes}"))
@@ -118,13 +118,16 @@ fn has_snapshot_in_memory(census: &Census) -> bool {
 
 /// Finds a field that has grown in every period by more than 5 % of its final size, has tripled, and exceeds its
 /// allowance.
-fn find_leak<'a>(censuses: &'a [Census; CENSUSES], cluster: &Cluster) -> Option<(&'a str, [u64; CENSUSES])> {
+fn find_leak<'a>(
+    censuses: &'a [Census; COMPARED_CENSUSES],
+    cluster: &Cluster,
+) -> Option<(&'a str, [u64; COMPARED_CENSUSES])> {
     let sizes_of = |name| censuses.each_ref().map(|census| census.get(name).copied().unwrap_or(0));
-    let mut fields = censuses[CENSUSES - 1].keys().map(|name| (name.as_str(), sizes_of(name)));
+    let mut fields = censuses[COMPARED_CENSUSES - 1].keys().map(|name| (name.as_str(), sizes_of(name)));
     fields.find(|(name, sizes @ [first, .., last])| {
         sizes.is_sorted_by(|previous, next| previous + last / 20 < *next)
             && *last >= first * 3
-            && *last > allowance(name, cluster)
+            && *last > growth_allowance(name, cluster)
     })
 }
 

@@ -28,7 +28,7 @@ pub struct LeaseDuration {
 }
 
 /// A lease or a session that has expired.
-struct Expired {
+struct Expiration {
     name: String,
     ttl: Nanos,
     /// The index of the batch that last started its TTL.
@@ -39,7 +39,7 @@ impl LeaseDuration {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
         match event.kind {
-            Kind::Starts(id) => self.record_missed(id, self.highest_proposed),
+            Kind::MemberStarting(id) => self.record_missed(id, self.highest_proposed),
             // The member has detected memory corruption, and has discarded what it computed in this step.
             Kind::Stepped { outputs: [.., Output::Fence(iosdb_core::Fault::Memory)], .. } => {}
             Kind::Stepped { id, outputs, .. } => self.observe_step(event, id, outputs)?,
@@ -63,7 +63,7 @@ impl LeaseDuration {
                     self.proposals.entry((index, digest)).or_insert(missed);
                     self.highest_proposed = self.highest_proposed.max(index);
                 }
-                NodeEvent::Committed { index, how: source, .. } => {
+                NodeEvent::Committed { index, learned: source, .. } => {
                     self.committed_at.entry(index).or_insert(event.now);
                     if source == Learned::Fetched {
                         self.record_missed(id, index);
@@ -94,37 +94,37 @@ impl LeaseDuration {
         index: Index,
         log_time: Time,
         sessions: &[SessionId],
-    ) -> Vec<Expired> {
+    ) -> Vec<Expiration> {
         let mut expired = Vec::new();
         let previous = index.minus(1);
         for state in event.model().states_during((previous, previous)) {
             for (lease, ttl, renewed_at) in state.leases_expiring_by(log_time) {
-                expired.push(Expired { name: format!("lease {lease}"), ttl, renewed_at });
+                expired.push(Expiration { name: format!("lease {lease}"), ttl, renewed_at });
             }
         }
         for session in sessions {
             if let Some(&renewed_at) = self.last_requests.get(session) {
                 let ttl = event.ghost.epochs().range_at_index(renewed_at).spec.session_ttl;
-                expired.push(Expired { name: format!("session {session}"), ttl, renewed_at });
+                expired.push(Expiration { name: format!("session {session}"), ttl, renewed_at });
             }
         }
         expired
     }
 
     /// Checks what has expired at the first execution of a batch.
-    fn check(&mut self, event: &Event<'_>, batch: (Index, Digest), expired: &[Expired]) -> Verdict {
+    fn check(&mut self, event: &Event<'_>, batch: (Index, Digest), expired: &[Expiration]) -> Verdict {
         let missed_through = self.proposals.remove(&batch).unwrap_or_default();
-        for Expired { name, ttl, renewed_at } in expired {
+        for Expiration { name, ttl, renewed_at } in expired {
             let Some(committed_at) = self.committed_at.get(renewed_at) else { continue };
             if *renewed_at <= missed_through {
                 continue;
             }
-            event.count(Oracle::Lease);
+            event.count_check(Oracle::Lease);
             let lifetime = event.now.since(*committed_at);
             if event.ghost.max_clock_advance(lifetime) + Nanos(ttl.0 / TOLERANCE_DIVISOR) < *ttl {
                 let text = format!(
-                    "{name} has a TTL of {ttl}, but expires at {} only {lifetime} after its renewal at {renewed_at} was \
-                     committed",
+                    "{name} has a TTL of {ttl}, but expires at {} only {lifetime} after its renewal at {renewed_at} \
+                     was committed",
                     batch.0
                 );
                 return event.violation(Oracle::Lease, text);
@@ -137,7 +137,7 @@ impl LeaseDuration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
+    use crate::oracles::fixture::{Fixture, violated_oracle_of};
     use iosdb_core::{Batch, Sequence};
 
     #[test]
@@ -152,9 +152,9 @@ mod tests {
                 fixture.now = Time::ZERO + Nanos::millis(millis);
                 let outputs: Vec<Output> = node_events.into_iter().map(Output::Event).collect();
                 let kind = Kind::Stepped { id: NodeId(0), local_time: fixture.now, unix_ns: None, outputs: &outputs };
-                violated(oracle.observe(&fixture.event(kind)))
+                violated_oracle_of(oracle.observe(&fixture.event(kind)))
             };
-            let committed = NodeEvent::Committed { index: Index(1), digest, how: Learned::Counted };
+            let committed = NodeEvent::Committed { index: Index(1), digest, learned: Learned::Counted };
             let executed = NodeEvent::Executed { index: Index(1), position: 0, session, sequence: Sequence(1) };
             assert_eq!(step(3000, vec![committed, executed, applied(Index(1))]), None);
             assert_eq!(step(millis, vec![NodeEvent::Expired { session }, applied(Index(2))]), expected);

@@ -27,7 +27,7 @@ const EXTRA_UNITS: u64 = 20;
 /// The counters that the message budget depends on, at one point in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
-    pub at: Time,
+    pub sampled_at: Time,
     pub messages_sent: u64,
     /// Messages held back on clogged links. Each may cause one more message when it arrives.
     pub clogged_messages: u64,
@@ -70,7 +70,7 @@ impl MessageBudget {
         let sent = now.messages_sent - before.messages_sent;
         let limit = self.messages_max(event, before, now);
         if sent > limit {
-            let duration = now.at.since(before.at);
+            let duration = now.sampled_at.since(before.sampled_at);
             let text =
                 format!("everything finished within {duration}, but it took {sent} messages; the limit is {limit}");
             return event.violation(Oracle::Liveness, text);
@@ -80,7 +80,8 @@ impl MessageBudget {
 
     fn messages_max(&self, event: &Event<'_>, before: Progress, now: Progress) -> u64 {
         let nodes = u64::from(event.scenario.cluster.nodes);
-        let heartbeats = now.at.since(before.at).0 / event.scenario.cluster.options.heartbeat.0.max(1) + 1;
+        let heartbeats =
+            now.sampled_at.since(before.sampled_at).0 / event.scenario.cluster.options.heartbeat.0.max(1) + 1;
         // After a restart a member executes its log again, so its applied index may have dropped.
         let catch_up_work = now
             .indexes_executed
@@ -99,7 +100,7 @@ impl MessageBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
+    use crate::oracles::fixture::{Fixture, violated_oracle_of};
 
     #[test]
     fn exceeding_the_message_budget_is_a_violation() {
@@ -111,7 +112,7 @@ mod tests {
         let limit = budget.messages_max(&began, before, before);
         for (sent, expected) in [(limit, None), (limit + 1, Some(Oracle::Liveness))] {
             let after = Progress { messages_sent: before.messages_sent + sent, ..before };
-            assert_eq!(violated(budget.observe(&fixture.event(Kind::WorkDone(&after)))), expected);
+            assert_eq!(violated_oracle_of(budget.observe(&fixture.event(Kind::WorkDone(&after)))), expected);
         }
     }
 }

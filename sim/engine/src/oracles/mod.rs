@@ -38,7 +38,7 @@ pub mod view;
 pub mod waiters;
 pub mod wall_clocks;
 
-pub use event::{Earlier, Event, Kind, Tally};
+pub use event::{Event, Kind, OracleDependencies, Tally};
 
 use crate::{oracle::Violation, scenario::Scenario, system_under_test::ServiceUnderTest};
 use std::{any::Any, sync::Arc};
@@ -60,7 +60,7 @@ pub trait WorkloadState: Any {
 /// Runs `body` in a stack frame of its own. The frame of some rare checks is large enough for a whole node, and every
 /// call of a function probes all pages of its frame. If such a check were inlined, every event would pay for that.
 #[inline(never)]
-fn outlined<T>(body: impl FnOnce() -> T) -> T {
+fn run_in_own_frame<T>(body: impl FnOnce() -> T) -> T {
     body()
 }
 
@@ -126,8 +126,8 @@ impl Oracles {
     }
 
     /// The oracles on which a workload's own oracles may depend.
-    pub fn as_earlier(&self) -> Earlier<'_> {
-        Earlier { model: Some(&self.model), availability: Some(&self.availability) }
+    pub fn as_dependencies(&self) -> OracleDependencies<'_> {
+        OracleDependencies { model: Some(&self.model), availability: Some(&self.availability) }
     }
 
     /// Passes an event to all oracles, and returns the first violation. The remaining oracles still see the event after
@@ -140,9 +140,9 @@ impl Oracles {
             ($($kind:ident { $($field:ident),* })*) => {
                 match event.kind {
                     $(Kind::$kind { $($field),* } => {
-                        outlined(|| self.dispatch(Kind::$kind { $($field),* }, event, workloads))
+                        run_in_own_frame(|| self.dispatch(Kind::$kind { $($field),* }, event, workloads))
                     })*
-                    kind => outlined(|| self.dispatch(kind, event, workloads)),
+                    kind => run_in_own_frame(|| self.dispatch(kind, event, workloads)),
                 }
             };
         }
@@ -170,7 +170,7 @@ impl Oracles {
         };
         record(self.leader_contacts.observe(&event));
         record(self.model.observe(&event));
-        event.earlier.model = Some(&self.model);
+        event.dependencies.model = Some(&self.model);
         record(self.permissions.observe(&event));
         record(self.allowances.observe(&event));
         record(self.lease_duration.observe(&event));
@@ -183,7 +183,7 @@ impl Oracles {
         if let Some(oracle) = &mut self.slow_availability {
             record(oracle.observe(&event));
         }
-        event.earlier.availability = Some(&self.availability);
+        event.dependencies.availability = Some(&self.availability);
         record(self.roles.observe(&event));
         for workload in &mut *workloads {
             record(workload.observe(&event));

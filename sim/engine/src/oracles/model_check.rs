@@ -14,7 +14,7 @@
 
 use super::{Event, Kind, Verdict, permissions::SessionOwners, view::is_gateway};
 use crate::{
-    describe::{cited, request_text},
+    describe::{format_for_violation, request_text},
     oracle::{Oracle, Violation},
     scenario::Scenario,
     store_model::{State, StoreModel},
@@ -43,7 +43,7 @@ pub struct ModelCheck {
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
     /// Every capacity with which a member has started.
-    announced: Vec<(NodeId, Capacity)>,
+    announced_capacities: Vec<(NodeId, Capacity)>,
     pub owners: SessionOwners,
     /// The first revision of a restored cluster, once it has started.
     pub restored_revision: Option<Revision>,
@@ -104,7 +104,7 @@ impl ModelCheck {
             writes: BTreeMap::new(),
             executions: Vec::new(),
             reads: BTreeMap::new(),
-            announced: Vec::new(),
+            announced_capacities: Vec::new(),
             owners: SessionOwners::default(),
             restored_revision: None,
             runs_store,
@@ -113,7 +113,7 @@ impl ModelCheck {
     }
 
     /// Starts the model from a backup in which `requests` have taken effect. The restored log continues after `index`.
-    fn begin_with(&mut self, index: Index, requests: &[Bytes]) {
+    fn begin_from_backup(&mut self, index: Index, requests: &[Bytes]) {
         requests.iter().for_each(|request| _ = self.model.write(index, 0, request));
         self.states.push((index, self.model.state().clone()));
     }
@@ -142,8 +142,8 @@ impl ModelCheck {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
-            Kind::Restored { index, requests } => self.begin_with(index, requests),
-            Kind::CapacityAnnounced { id, capacity } => self.announced.push((id, *capacity)),
+            Kind::Restored { index, requests } => self.begin_from_backup(index, requests),
+            Kind::CapacityAnnounced { id, capacity } => self.announced_capacities.push((id, *capacity)),
             Kind::StepBegins { id, input, .. } => self.step_start = self.begin_model_step(event, id, input),
             Kind::Stepped { id, outputs, .. } => self.end_model_step(event, id, outputs)?,
             _ => {}
@@ -250,8 +250,8 @@ impl ModelCheck {
                 Output::Event(NodeEvent::Executed { position, session, sequence, .. }) => {
                     requests.push((position, (session, sequence)));
                 }
-                Output::Event(NodeEvent::Timed { ref batch }) => timed_batch = Some(batch),
-                Output::Event(NodeEvent::Resized { ref batch }) => capacities = batch.as_capacities(),
+                Output::Event(NodeEvent::TimeOfDayBatch { ref batch }) => timed_batch = Some(batch),
+                Output::Event(NodeEvent::CapacitiesBatch { ref batch }) => capacities = batch.as_capacities(),
                 Output::Event(NodeEvent::Applied { index, digest, log_time, .. }) => {
                     if let Some(capacities) = capacities.take().filter(|_| index > self.last_index()) {
                         self.execute_capacities(event, index, capacities.0)?;
@@ -277,17 +277,19 @@ impl ModelCheck {
     ) -> Result<(), String> {
         let voters = event.ghost.epochs().range_at_index(index).spec.members.clone();
         for (id, capacity) in &capacities {
-            if !voters.contains(id) || !self.announced.contains(&(*id, Capacity { is_left_out: false, ..*capacity })) {
+            if !voters.contains(id)
+                || !self.announced_capacities.contains(&(*id, Capacity { is_left_out: false, ..*capacity }))
+            {
                 return Err(format!(
                     "executes {} for {id} at {index}, which no such voter has announced",
-                    cited(&capacity)
+                    format_for_violation(&capacity)
                 ));
             }
         }
         let counted =
             voters.into_iter().filter(|id| capacities.get(id).is_none_or(|capacity| !capacity.is_left_out)).collect();
         let quorums = &event.ghost.epochs().range_at_index(index).quorums;
-        if !quorums.phase1(counted) || !quorums.phase2(counted) {
+        if !quorums.is_phase1_quorum(counted) || !quorums.is_phase2_quorum(counted) {
             return Err(format!("leaves so many voters out of the quota at {index} that the others lack a quorum"));
         }
         for capacity in capacities.values_mut().filter(|capacity| capacity.is_left_out) {
@@ -319,13 +321,14 @@ impl ModelCheck {
         {
             model.start_restored(first);
             // The first revision is the time of day in microseconds.
-            model.set_time_of_day(UnixTime(first / 1000), None);
+            model.set_wall_clock_time(UnixTime(first / 1000), None);
             self.restored_revision = Some(Revision(first));
         }
         if has_log_time {
-            let (time, has_stepped) = timestamp
-                .map_or((UnixTime::UNKNOWN, false), |timestamp| (timestamp.time_of_day, timestamp.has_stepped));
-            model.set_time_of_day(time, has_stepped.then_some(log_time));
+            let (time, has_clock_stepped) = timestamp.map_or((UnixTime::UNKNOWN, false), |timestamp| {
+                (timestamp.wall_clock_time, timestamp.has_clock_stepped)
+            });
+            model.set_wall_clock_time(time, has_clock_stepped.then_some(log_time));
             model.begin_batch(log_time, history_bytes);
         }
         for (position, key @ (session, sequence)) in requests {
@@ -403,7 +406,8 @@ impl ModelCheck {
                             .read_without_compacted_history(state, request)
                             .is_some_and(|reply| reply == *payload)
                 };
-                let agrees = |state: &State| state.revision == *revision && is_valid_reply(&state.at(leader_time));
+                let agrees =
+                    |state: &State| state.revision == *revision && is_valid_reply(&state.with_leader_time(leader_time));
                 if !self.states_during(applied_range).any(agrees) {
                     let state = self.states_during(applied_range).last().expect("a member has a state");
                     let expected = self.model.read(state, request);
@@ -431,7 +435,7 @@ impl ModelCheck {
             }
             _ => return Ok(()),
         }
-        event.count(Oracle::Model);
+        event.count_check(Oracle::Model);
         Ok(())
     }
 
@@ -469,7 +473,7 @@ fn is_summary(summary: &[u8], reply: &[u8]) -> bool {
 }
 
 fn describe_mismatch(request: &[u8], actual: (Revision, &[u8]), expected: (Revision, &[u8])) -> String {
-    let text = |(revision, reply)| format!("{} at revision {revision}", cited(&Reply::decode(reply)));
+    let text = |(revision, reply)| format!("{} at revision {revision}", format_for_violation(&Reply::decode(reply)));
     let request = request_text(request);
     format!("answers `{request}` with {}; the model gives {}", text(actual), text(expected))
 }

@@ -194,14 +194,14 @@ impl Permissions {
                 );
                 return event.violation(Oracle::Permissions, text);
             }
-            event.count(Oracle::Permissions);
+            event.count_check(Oracle::Permissions);
             let ClientResponse::Rejected { rejection, .. } = response else { continue };
             if let Rejection::Denied(denial) = rejection {
                 event.tally().coverage.record_variant(&denial.kind());
             }
             match (body, rejection) {
                 (Body::Watch { .. }, Rejection::Denied(_)) => {
-                    sometimes!(event.tally(), WatchLostRight, sent.1 < range.1);
+                    sometimes!(event.tally(), WatchLostPermission, sent.1 < range.1);
                 }
                 (_, Rejection::Denied(Denial::Credentials)) => {
                     sometimes!(event.tally(), LoginOutdated, caller.borrowed().user().is_some());
@@ -209,7 +209,7 @@ impl Permissions {
                 (Body::Write { session, .. }, Rejection::Expired) => {
                     let state = (event.model().model.state(), range.1);
                     if !event.model().owners.may_use(Some(*session), caller, state) {
-                        event.tally().coverage.insert(CoveragePoint::ForeignSessionRefused);
+                        event.tally().coverage.insert(CoveragePoint::ForeignSessionRejected);
                     }
                 }
                 _ => {}
@@ -222,42 +222,46 @@ impl Permissions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{oracles::callers::certified_caller, oracles::fixture::Fixture, world::logins::SETUP};
+    use crate::{oracles::callers::certified_caller, oracles::fixture::Fixture, world::logins::AUTH_SETUP_REQUESTS};
     use bytes::Bytes;
     use iosdb_core::{Nanos, Revision, Sequence, message::ReadMode};
     use iosdb_store::{Keys, Operation, Watch, encode};
 
     const SESSION: SessionId = SessionId { index: Index(1), position: 0 };
     /// The last index of the backup from which the test's model starts.
-    const RESTORED: Index = Index(2);
+    const RESTORED_INDEX: Index = Index(2);
 
-    /// A model with the users of `SETUP`. Only `ada`, the user of client 1, may access `k0`. That user owns `SESSION`.
+    /// A model with the users of `AUTH_SETUP_REQUESTS`. Only `ada`, the user of client 1, may access `k0`. That user
+    /// owns `SESSION`.
     fn with_users() -> Fixture {
         let mut fixture = Fixture::new("");
-        fixture.restore(RESTORED, &SETUP.map(|request| request.to_bytes()));
+        fixture.restore(RESTORED_INDEX, &AUTH_SETUP_REQUESTS.map(|request| request.to_bytes()));
         let ModelCheck { model, owners, .. } = &mut fixture.model;
         let state = model.state();
         let put = encode(&[Operation::put(b"k0", b"")]).unwrap();
         let callers = [certified_caller(2), certified_caller(1)];
-        assert_eq!(owners.authorized_caller((state, RESTORED), Some(SESSION), &callers, &put), Some(&callers[1]));
-        assert_eq!(owners.authorized_caller((state, RESTORED), Some(SESSION), &[certified_caller(0)], &put), None);
-        assert_eq!(owners.authorized_caller((state, RESTORED), None, &callers[..1], &put), None);
+        assert_eq!(owners.authorized_caller((state, RESTORED_INDEX), Some(SESSION), &callers, &put), Some(&callers[1]));
+        assert_eq!(
+            owners.authorized_caller((state, RESTORED_INDEX), Some(SESSION), &[certified_caller(0)], &put),
+            None
+        );
+        assert_eq!(owners.authorized_caller((state, RESTORED_INDEX), None, &callers[..1], &put), None);
         fixture
     }
 
     /// Whether the oracle reports a violation if the client sends `body` and gets `response`.
-    fn fires(client_id: u8, body: &Body, response: &ClientResponse) -> bool {
+    fn reports_violation(client_id: u8, body: &Body, response: &ClientResponse) -> bool {
         let fixture = with_users();
         let mut permissions = Permissions::default();
         let id = NodeId(0);
         let connection = ConnectionId(0);
-        let request = ClientRequest::new(1, body.clone()).by(certified_caller(client_id));
-        let event = &fixture.event(Kind::Ended);
-        permissions.on_request(event, id, connection, &request, RESTORED);
+        let request = ClientRequest::new(1, body.clone()).with_caller(certified_caller(client_id));
+        let event = &fixture.event(Kind::RunEnded);
+        permissions.on_request(event, id, connection, &request, RESTORED_INDEX);
         let verdict = permissions.check_permissions(
             event,
             id,
-            (RESTORED, RESTORED),
+            (RESTORED_INDEX, RESTORED_INDEX),
             &[Output::Reply { connection, response: response.clone() }],
         );
         verdict.is_err_and(|violation| violation.oracle == Oracle::Permissions)
@@ -286,8 +290,8 @@ mod tests {
         ] {
             let denial =
                 ClientResponse::Rejected { request: response.key(), rejection: Rejection::Denied(Denial::Forbidden) };
-            assert_eq!([1, 2].map(|client| fires(client, &body, &response)), [false, true], "{response}");
-            assert_eq!([1, 2].map(|client| fires(client, &body, &denial)), [true, false], "{response}");
+            assert_eq!([1, 2].map(|client| reports_violation(client, &body, &response)), [false, true], "{response}");
+            assert_eq!([1, 2].map(|client| reports_violation(client, &body, &denial)), [true, false], "{response}");
         }
     }
 }

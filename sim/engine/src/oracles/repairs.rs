@@ -19,7 +19,7 @@ use iosdb_core::{
 };
 
 /// The longest TTL of the lease of a generated lock request.
-pub const LEASE_MAX: Nanos = Nanos::millis(1500);
+pub const LEASE_TTL_MAX: Nanos = Nanos::millis(1500);
 
 /// Sessions and leases are required to expire only if the phase lasts at least this many times their time to live.
 const EXPIRY_FACTOR: u64 = 4;
@@ -62,11 +62,11 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
         .planned_locks()
         .map(|(_, ttl)| ttl)
         .chain(event.scenario.commands().flat_map(|command| command.granted_ttls()))
-        .fold(LEASE_MAX.max(event.scenario.workload.lease), Nanos::max);
+        .fold(LEASE_TTL_MAX.max(event.scenario.workload.lease), Nanos::max);
     let mut first_commit_index: Option<Index> = None;
     for id in stable.iter() {
         let Some(node) = event.cluster.node(id) else { return Some(format!("{id} is down")) };
-        let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
+        let Status { commit_index, applied, sessions, unreadable_entries: unknown, log_incomplete, .. } = node.status();
         let reference_index = *first_commit_index.get_or_insert(commit_index);
         // A member that is cut off from the leader need not repair its log: a repair may need new entries, and a
         // leader proposes them only for a reachable voter.
@@ -105,6 +105,6 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
 
 /// Whether a session or lease with this time to live must have expired by the end of the phase.
 pub fn must_expire(scenario: &Scenario, ttl: Nanos) -> bool {
-    let Liveness::Core { within, .. } = scenario.liveness else { return false };
+    let Liveness::StableMembers { within, .. } = scenario.liveness else { return false };
     ttl.times(EXPIRY_FACTOR) <= within
 }

@@ -6,7 +6,7 @@
 //!   Only then may the operator destroy the disks that have lost their votes.
 //! - A change is shown as lost only if a different change was chosen for the same epoch.
 
-use super::{Event, Kind, Verdict, view::OPERATOR};
+use super::{Event, Kind, Verdict, view::OPERATOR_CONNECTION};
 use crate::{
     oracle::{Oracle, Violation},
     oracles::ghost::Ghost,
@@ -38,13 +38,15 @@ impl RequestedChanges {
                 None => self.0.push(RequestedChange { change: change.clone(), unrejected_requests: 1 }),
             },
             Kind::Replied {
-                connection: OPERATOR, response: ClientResponse::Rejected { request, rejection }, ..
+                connection: OPERATOR_CONNECTION,
+                response: ClientResponse::Rejected { request, rejection },
+                ..
             } => {
                 if let (RequestKey::Tag(tag @ FIRST_TAG..), Rejection::NoChange(_)) = (request, rejection) {
                     self.0[(tag - FIRST_TAG) as usize].unrejected_requests -= 1;
                 }
             }
-            Kind::Audited { id, .. } => self.check_requested_changes(event, id)?,
+            Kind::AuditDue { id, .. } => self.check_requested_changes(event, id)?,
             _ => {}
         }
         Ok(())
@@ -61,12 +63,12 @@ impl RequestedChanges {
         if self.0.is_empty() {
             return Ok(());
         }
-        event.count(Oracle::Change);
+        event.count_check(Oracle::Change);
         let membership = node.membership();
         let mut changes = self.0.iter();
-        if let Some((epoch, problem)) = changes
-            .find_map(|requested| Some((requested.change.epoch, requested.contradiction(&membership, event.ghost)?)))
-        {
+        if let Some((epoch, problem)) = changes.find_map(|requested| {
+            Some((requested.change.epoch, requested.describe_contradiction(&membership, event.ghost)?))
+        }) {
             return event.violation(Oracle::Change, format!("at {id}, a change to epoch {epoch} {problem}"));
         }
         Ok(())
@@ -75,7 +77,7 @@ impl RequestedChanges {
 
 impl RequestedChange {
     /// Describes how the change's rejection or reported progress contradicts the ghost, if it does.
-    fn contradiction(&self, membership: &Membership, ghost: &Ghost) -> Option<&'static str> {
+    fn describe_contradiction(&self, membership: &Membership, ghost: &Ghost) -> Option<&'static str> {
         let Self { change, unrejected_requests } = self;
         let chosen = ghost.epochs().range_of(change.epoch).ok().and_then(|epoch| epoch.change_digest);
         let has_taken_effect = chosen == Some(Batch::change(change).digest());

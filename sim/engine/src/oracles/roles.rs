@@ -21,7 +21,7 @@ pub struct Roles {
     members: Vec<Member>,
     /// How often each member has led, or was the target of a handover. The wait before a handover to that member has
     /// doubled at most one time fewer than this.
-    terms: BTreeMap<(Epoch, NodeId), u32>,
+    leadership_counts: BTreeMap<(Epoch, NodeId), u32>,
     /// The leader's commit index at the previous sample.
     commit_index: Index,
 }
@@ -31,7 +31,7 @@ pub struct Roles {
 struct Member {
     now: Time,
     /// When the member last became the leader, or began a handover.
-    acted_at: Time,
+    last_role_change_at: Time,
     handovers: BTreeMap<(Epoch, NodeId), Time>,
     /// Since when the member has led although it should hand over.
     overdue_since: Option<Time>,
@@ -50,7 +50,7 @@ impl Roles {
     pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
         match event.kind {
             _ if self.members.is_empty() => {}
-            Kind::Starts(id) => self.members[usize::from(id.0)] = Member::default(),
+            Kind::MemberStarting(id) => self.members[usize::from(id.0)] = Member::default(),
             Kind::StepBegins { id, local_time, .. } => self.members[usize::from(id.0)].now = local_time,
             Kind::NodeEvent { id, node_event } => {
                 return event.cluster.node(id).map_or(Ok(()), |node| self.on_node_event(event, node, node_event));
@@ -77,18 +77,18 @@ impl Roles {
                 format!("{id} is a reader, but starts an election")
             }
             NodeEvent::Leading { .. } => {
-                *self.terms.entry((epoch, id)).or_default() += 1;
-                member.acted_at = member.now;
+                *self.leadership_counts.entry((epoch, id)).or_default() += 1;
+                member.last_role_change_at = member.now;
                 member.overdue_since = None;
                 return Ok(());
             }
             NodeEvent::HandingOver { to } => {
-                event.count(Oracle::Roles);
-                let terms = self.terms.entry((epoch, to)).or_default();
-                sometimes!(event.tally(), HandoverAfterWait, *terms > 0);
+                event.count_check(Oracle::Roles);
+                let leadership_count = self.leadership_counts.entry((epoch, to)).or_default();
+                sometimes!(event.tally(), HandoverAfterWait, *leadership_count > 0);
                 sometimes!(event.tally(), ReaderHandsOver, role == ConfiguredRole::Reader);
-                *terms += 1;
-                member.acted_at = member.now;
+                *leadership_count += 1;
+                member.last_role_change_at = member.now;
                 member.overdue_since = None;
                 let elapsed =
                     member.handovers.insert((epoch, to), member.now).map(|previous| member.now.since(previous));
@@ -107,7 +107,7 @@ impl Roles {
 
     fn check_leader(&mut self, event: &Event<'_>) -> Verdict {
         let leader = event.leader().and_then(|id| event.cluster.node(id));
-        let better = leader.and_then(|leader| self.better_member(event, leader));
+        let better = leader.and_then(|leader| self.preferred_successor(event, leader));
         for (id, member) in (0..).map(NodeId).zip(&mut self.members) {
             let Some(better) = better.filter(|_| leader.is_some_and(|node| node.id() == id)) else {
                 member.overdue_since = None;
@@ -126,7 +126,7 @@ impl Roles {
     }
 
     /// A member to which `leader` should hand over now.
-    fn better_member(&mut self, event: &Event<'_>, leader: &Node<AnyService>) -> Option<NodeId> {
+    fn preferred_successor(&mut self, event: &Event<'_>, leader: &Node<AnyService>) -> Option<NodeId> {
         let status = leader.status();
         let configuration = leader.configuration();
         let availability = event.availability();
@@ -145,10 +145,11 @@ impl Roles {
         if !is_calm || status.role != message::ReportedRole::Leader {
             return None;
         }
-        event.count(Oracle::Roles);
-        let Member { now, acted_at, .. } = self.members[usize::from(status.node.0)];
+        event.count_check(Oracle::Roles);
+        let Member { now, last_role_change_at: acted_at, .. } = self.members[usize::from(status.node.0)];
         let has_waited = |id: NodeId| {
-            let doublings = self.terms.get(&(leader.epoch(), id)).map_or(0, |terms| terms - 1);
+            let doublings =
+                self.leadership_counts.get(&(leader.epoch(), id)).map_or(0, |leadership_count| leadership_count - 1);
             now.since(acted_at) >= initial_handover_wait(event).times(1 << doublings.min(16))
         };
         ready.iter().find(|id| configuration.role(*id) < configuration.role(status.node) && has_waited(*id))
@@ -163,7 +164,7 @@ fn initial_handover_wait(event: &Event<'_>) -> Nanos {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
+    use crate::oracles::fixture::{Fixture, violated_oracle_of};
     use iosdb_core::View;
 
     #[test]
@@ -172,8 +173,10 @@ mod tests {
         let mut roles = Roles::new(&fixture.scenario);
         let mut is_allowed = |id: u8, seconds, node_event: NodeEvent| {
             roles.members[usize::from(id)].now = Time::ZERO + Nanos::secs(seconds);
-            violated(roles.observe(&fixture.event(Kind::NodeEvent { id: NodeId(id), node_event: &node_event })))
-                .is_none()
+            violated_oracle_of(
+                roles.observe(&fixture.event(Kind::NodeEvent { id: NodeId(id), node_event: &node_event })),
+            )
+            .is_none()
         };
         assert_eq!([2, 3].map(|id| is_allowed(id, 0, NodeEvent::PreVoteStarted { view: View::ZERO })), [true, false]);
         assert_eq!(

@@ -34,7 +34,7 @@ impl Scrubbers {
                     Scrubber { has_opened_intact: is_intact(recovered), clean_after_passes: None }
             }
             Kind::DiskCorrupted(id) => self.expect_scrub(event, id),
-            Kind::Audited { id, config, was_ever_corrupted } => {
+            Kind::AuditDue { id, config, was_ever_corrupted } => {
                 self.check_scrubber(event, id, config, was_ever_corrupted)?
             }
             _ => {}
@@ -68,10 +68,10 @@ impl Scrubbers {
         if status.age.is_none() {
             return Ok(());
         }
-        event.count(Oracle::Scrub);
+        event.count_check(Oracle::Scrub);
         let is_due = |passes: &mut u64| status.passes >= *passes && status.unrepaired.is_none();
         let result = if !was_ever_corrupted {
-            audit::compare("damaged files on an intact disk", status.found, 0)
+            audit::compare("damaged files on an intact disk", status.corrupt_files, 0)
         } else if scrubber.has_opened_intact && scrubber.clean_after_passes.take_if(is_due).is_some() {
             check_intact(config, &mut *event.cluster.disk(id))
         } else {

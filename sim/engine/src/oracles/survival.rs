@@ -37,11 +37,11 @@ pub struct ZoneLoss {
 }
 
 /// The predicted effect of losing the members `lost`, for each epoch so far.
-fn fates<'a>(event: &Event<'a>, lost: NodeSet) -> impl Iterator<Item = LossImpact> + 'a {
+fn predicted_impacts<'a>(event: &Event<'a>, lost: NodeSet) -> impl Iterator<Item = LossImpact> + 'a {
     let epochs = event.ghost.epochs();
     (0..=epochs.last().0).map(move |epoch| {
         let spec = epochs.range_of(Epoch(epoch)).expect("the epoch has begun").spec.clone();
-        Layout::new(Configuration::new(spec).expect("the scenario is not unsafe"), []).impact(lost)
+        Layout::new(Configuration::new(spec).expect("the scenario is not unsafe"), []).impact_of_losing(lost)
     })
 }
 
@@ -58,7 +58,7 @@ impl Survival {
 
     fn observe_with_zones(&mut self, event: &Event<'_>) -> Verdict {
         match event.kind {
-            Kind::Stops(id) if !self.down.contains(id) => {
+            Kind::MemberExiting(id) if !self.down.contains(id) => {
                 self.down.insert(id);
                 let is_lost = |members: NodeSet| members.contains(id) && members.difference(self.down).is_empty();
                 if let Some((zone, members)) = self.zones.iter().find(|(_, members)| is_lost(*members)).cloned() {
@@ -66,7 +66,7 @@ impl Survival {
                     self.unrecovered = Some(members);
                 }
             }
-            Kind::Starts(id) => {
+            Kind::MemberStarting(id) => {
                 self.down.remove(id);
                 for loss in self.losses.iter_mut().filter(|loss| loss.members.contains(id)) {
                     loss.until.get_or_insert(event.now);
@@ -89,13 +89,13 @@ impl Survival {
                 }
             }
             Kind::Sample { .. } => return self.check_leader(event),
-            Kind::RebuiltWithout { lost, applied } => return check_recovery(event, lost, applied),
+            Kind::RebuiltAfterZoneLoss { lost, applied } => return check_recovery(event, lost, applied),
             _ => {}
         }
         Ok(())
     }
 
-    fn ongoing(&self) -> impl Iterator<Item = &ZoneLoss> {
+    fn ongoing_losses(&self) -> impl Iterator<Item = &ZoneLoss> {
         self.losses.iter().filter(|loss| loss.until.is_none())
     }
 
@@ -103,9 +103,9 @@ impl Survival {
     /// out. The prediction must match exactly, because a loss that stops writes may still allow an election, as with
     /// the quorum system `all-in`.
     fn check_success(&self, event: &Event<'_>, began: Time, excluded_by: Progress, description: &str) -> Verdict {
-        for ZoneLoss { zone, members, .. } in self.ongoing().filter(|loss| loss.from < began) {
-            event.count(Oracle::Survival);
-            if fates(event, *members).all(|fate| fate.progress == excluded_by) {
+        for ZoneLoss { zone, members, .. } in self.ongoing_losses().filter(|loss| loss.from < began) {
+            event.count_check(Oracle::Survival);
+            if predicted_impacts(event, *members).all(|impact| impact.progress == excluded_by) {
                 return event
                     .violation(Oracle::Survival, format!("{description} without {zone}, which should be impossible"));
             }
@@ -116,7 +116,7 @@ impl Survival {
     /// Checks that the cluster has a leader if the prediction says that it continues. Members that other faults disturb
     /// count as lost too.
     fn check_leader(&self, event: &Event<'_>) -> Verdict {
-        let Some(ZoneLoss { zone, members, from, .. }) = self.ongoing().next() else { return Ok(()) };
+        let Some(ZoneLoss { zone, members, from, .. }) = self.ongoing_losses().next() else { return Ok(()) };
         let availability = event.availability();
         let bound = availability.election_bound(event.scenario);
         if event.now.since(*from) <= bound {
@@ -124,12 +124,12 @@ impl Survival {
         }
         let layout = Layout::new(availability.latest_configuration().clone(), []);
         let goes_on = layout
-            .impact(layout.members().difference(availability.undisturbed_set(event.now - bound)))
+            .impact_of_losing(layout.members().difference(availability.undisturbed_set(event.now - bound)))
             .stays_available();
-        event.count(Oracle::Survival);
+        event.count_check(Oracle::Survival);
         sometimes!(event.tally(), ZoneLossSurvived, goes_on);
-        sometimes!(event.tally(), ZoneLossStops, !layout.impact(*members).stays_available());
-        if goes_on && event.now.since(availability.led_at()) > bound {
+        sometimes!(event.tally(), ZoneLossStopsCluster, !layout.impact_of_losing(*members).stays_available());
+        if goes_on && event.now.since(availability.last_quorum_leader_at()) > bound {
             let text = format!("the cluster should go on without {zone}, but nobody has led for {bound}");
             return event.violation(Oracle::Survival, text);
         }
@@ -139,9 +139,9 @@ impl Survival {
 
 fn check_recovery(event: &Event<'_>, lost: NodeSet, applied: Index) -> Verdict {
     let chosen = event.ghost.chosen_prefix();
-    event.count(Oracle::Survival);
+    event.count_check(Oracle::Survival);
     sometimes!(event.tally(), ZoneLossLosesWrites, applied < chosen);
-    if applied < chosen && !fates(event, lost).any(|fate| fate.loses_writes) {
+    if applied < chosen && !predicted_impacts(event, lost).any(|impact| impact.loses_writes) {
         let text = format!("no write should be lost with {lost}, but a recovery ends at {applied}, before {chosen}");
         return event.violation(Oracle::Survival, text);
     }
@@ -151,15 +151,15 @@ fn check_recovery(event: &Event<'_>, lost: NodeSet, applied: Index) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
+    use crate::oracles::fixture::{Fixture, violated_oracle_of};
     use iosdb_checker::history::{Data, StoreCommand};
     use iosdb_core::{Nanos, NodeId};
 
     /// Whether the oracle allows a write, an election, a lost write and a long time without a leader.
-    fn allows(quorum: &str, lost: &[u8]) -> [bool; 4] {
+    fn allowed_outcomes(quorum: &str, lost: &[u8]) -> [bool; 4] {
         let mut fixture = Fixture::new(&format!("cluster quorum={quorum}\nzones east=n0,n1 west=n2"));
         let mut oracle = Survival::new(&fixture.scenario);
-        lost.iter().for_each(|id| oracle.observe(&fixture.event(Kind::Stops(NodeId(*id)))).unwrap());
+        lost.iter().for_each(|id| oracle.observe(&fixture.event(Kind::MemberExiting(NodeId(*id)))).unwrap());
         fixture.now = Time::ZERO + Nanos::secs(60);
         let position = fixture.history.invoke(1, 0, vec![StoreCommand::Delete { key: Data::default() }]);
         let replies = vec![CommandReply::Deleted { found: true }];
@@ -173,17 +173,17 @@ mod tests {
         [
             Kind::WaitEnded { position, is_done: true },
             Kind::NodeEvent { id, node_event: &NodeEvent::Leading { view, recovered: Index::ZERO } },
-            Kind::RebuiltWithout { lost, applied: Index(4) },
+            Kind::RebuiltAfterZoneLoss { lost, applied: Index(4) },
             Kind::Sample { has_backlog: false },
         ]
-        .map(|kind| violated(oracle.observe(&fixture.event(kind))).is_none())
+        .map(|kind| violated_oracle_of(oracle.observe(&fixture.event(kind))).is_none())
     }
 
     #[test]
     fn an_outcome_that_differs_from_the_prediction_is_a_violation() {
-        assert_eq!(allows("majority", &[2]), [true, true, false, false]);
-        assert_eq!(allows("majority", &[0, 1]), [false, true, true, true]);
-        assert_eq!(allows("one-in", &[0, 1]), [true, false, true, true]);
-        assert_eq!(allows("all-in", &[0, 1]), [false, true, false, true]);
+        assert_eq!(allowed_outcomes("majority", &[2]), [true, true, false, false]);
+        assert_eq!(allowed_outcomes("majority", &[0, 1]), [false, true, true, true]);
+        assert_eq!(allowed_outcomes("one-in", &[0, 1]), [true, false, true, true]);
+        assert_eq!(allowed_outcomes("all-in", &[0, 1]), [false, true, false, true]);
     }
 }

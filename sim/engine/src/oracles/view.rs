@@ -9,11 +9,11 @@ use iosdb_core::{
 };
 
 /// The connection that carries an operator's commands; it belongs to no client.
-pub const OPERATOR: ConnectionId = ConnectionId(u64::MAX);
+pub const OPERATOR_CONNECTION: ConnectionId = ConnectionId(u64::MAX);
 
 /// Whether a connection of a node belongs to the node's own gateway.
 pub fn is_gateway(connection: ConnectionId) -> bool {
-    connection.is_local() && connection != OPERATOR
+    connection.is_local() && connection != OPERATOR_CONNECTION
 }
 
 /// A read-only view of the cluster at the time of an event.
@@ -50,9 +50,9 @@ pub struct Member<'a> {
     /// `None` while the member is down.
     pub node: Option<&'a Node<AnyService>>,
     /// The view that the member leads, according to its own trace events.
-    pub leading: Option<View>,
+    pub led_view: Option<View>,
     /// The highest feature level that the member's binary supports.
-    pub level: u32,
+    pub max_feature_level: u32,
     pub paused: bool,
     /// Whether an orderly shutdown was requested.
     pub is_stopping: bool,

@@ -253,7 +253,7 @@ impl Waiters {
         if now.since(healthy_since) <= bound {
             return Ok(());
         }
-        event.count(Oracle::Wakeup);
+        event.count_check(Oracle::Wakeup);
         let Some(Wait { waiter, revision, .. }) = overdue else { return Ok(()) };
         let missed_event = match waiter {
             Waiter::Watch { next, .. } => format!("its watch from revision {next} has an event"),
@@ -261,8 +261,8 @@ impl Waiters {
             Waiter::Recipe(RecipeWait::Observer { .. }) => "the election has changed".to_string(),
         };
         let text = format!(
-            "c{client_id} has not learned that {missed_event}, although its path was healthy for {bound} after revision \
-             {revision}"
+            "c{client_id} has not learned that {missed_event}, although its path was healthy for {bound} after \
+             revision {revision}"
         );
         event.violation(Oracle::Wakeup, text)
     }
@@ -285,7 +285,7 @@ impl Waiters {
     #[inline(always)]
     fn observe_execution(&mut self, event: &Event<'_>) {
         match event.kind {
-            Kind::Starts(id) => _ = self.execution_offsets.remove(&id),
+            Kind::MemberStarting(id) => _ = self.execution_offsets.remove(&id),
             Kind::Stepped { id, local_time, outputs, .. } => {
                 for output in outputs {
                     if let Output::Event(NodeEvent::Applied { log_time, .. }) = output {
@@ -300,7 +300,7 @@ impl Waiters {
     }
 
     /// The time on a member's clock by which a lease has had its full TTL, if it expires at this log time.
-    fn ttl_over_at(&self, id: NodeId, expiry: Time) -> Time {
+    fn ttl_expires_at(&self, id: NodeId, expiry: Time) -> Time {
         let offset = self.execution_offsets.get(&id);
         offset.and_then(|offset| u64::try_from(i128::from(expiry.0) + offset).ok()).map_or(Time::ZERO, Time)
     }
@@ -324,11 +324,11 @@ impl Waiters {
             _ if has_executed_all && node.epoch() < event.ghost.last_epoch() => (Nanos::ZERO, "its epoch had to end"),
             Some(expiry) => {
                 let by_log_time = expiry.since(node.status().log_time);
-                (by_log_time.max(self.ttl_over_at(id, expiry).since(idle_since)), "a lease had to expire")
+                (by_log_time.max(self.ttl_expires_at(id, expiry).since(idle_since)), "a lease had to expire")
             }
             None => return Ok(()),
         };
-        event.count(Oracle::Wakeup);
+        event.count_check(Oracle::Wakeup);
         let bound = timeout.times(IDLE_LEADER_TIMEOUTS);
         if local_now.since(idle_since) > due_after + bound {
             return event

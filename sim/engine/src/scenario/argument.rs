@@ -30,7 +30,7 @@ pub(crate) trait Argument {
     }
 
     /// The time until the fault has ended for the last time, if this argument sets it.
-    fn length(&self) -> Nanos {
+    fn total_duration(&self) -> Nanos {
         let FaultDuration { time, flap } = self.fault_duration().unwrap_or_default();
         let (times, gap) = flap.map_or((1, 0), |flap| (flap.times.into(), flap.gap.0));
         Nanos(time.map_or(0, |time| time.0.saturating_add(gap).saturating_mul(times)))
@@ -53,7 +53,7 @@ pub enum Target {
     /// The running member with the lowest id that does not lead. Like `Leader`, it needs a leader.
     Follower,
     /// The member whose event triggered the line.
-    It,
+    TriggeringMember,
 }
 
 impl fmt::Display for Target {
@@ -62,7 +62,7 @@ impl fmt::Display for Target {
             Target::Node(node) => node.fmt(f),
             Target::Leader => f.write_str("leader"),
             Target::Follower => f.write_str("follower"),
-            Target::It => f.write_str("it"),
+            Target::TriggeringMember => f.write_str("it"),
         }
     }
 }
@@ -72,7 +72,7 @@ impl Argument for Target {
         match rest.next("a node")? {
             "leader" => Ok(Target::Leader),
             "follower" => Ok(Target::Follower),
-            "it" => Ok(Target::It),
+            "it" => Ok(Target::TriggeringMember),
             name => node(name).map(Target::Node),
         }
     }
@@ -84,10 +84,10 @@ impl Argument for Target {
     fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
         match self {
             Target::Node(node) => check::member(scenario, *node),
-            Target::It if !has_trigger => {
+            Target::TriggeringMember if !has_trigger => {
                 Err("\"it\" names the node of a triggering event, so it needs \"when\" or \"before\"".into())
             }
-            Target::It | Target::Leader | Target::Follower => Ok(()),
+            Target::TriggeringMember | Target::Leader | Target::Follower => Ok(()),
         }
     }
 
@@ -191,7 +191,7 @@ impl Argument for MessageKind {
 /// `index=N`: an optional log index.
 impl Argument for Option<Index> {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
-        match rest.pair() {
+        match rest.take_key_value() {
             Some(("index", value)) => Ok(Some(Index(Value::read(value)?))),
             Some((key, _)) => Err(unknown_token("key", key, ["index"])),
             None => Ok(None),
@@ -210,7 +210,7 @@ impl Argument for Option<Index> {
 /// An argument that is one keyword from a fixed list.
 pub(crate) trait Keyword: Copy + PartialEq + 'static {
     /// What the keywords stand for; used in error messages.
-    const WHAT: &'static str;
+    const DESCRIPTION: &'static str;
     const WORDS: &'static [(&'static str, Self)];
 
     fn word(self) -> &'static str {
@@ -220,10 +220,10 @@ pub(crate) trait Keyword: Copy + PartialEq + 'static {
 
 impl<T: Keyword> Argument for T {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
-        let token = rest.next(&format!("a {}", Self::WHAT))?;
+        let token = rest.next(&format!("a {}", Self::DESCRIPTION))?;
         let found = Self::WORDS.iter().find(|(known, _)| *known == token);
         let names = || Self::WORDS.iter().map(|(name, _)| *name).collect::<Vec<_>>();
-        found.map(|(_, value)| *value).ok_or_else(|| unknown_token(Self::WHAT, token, names()))
+        found.map(|(_, value)| *value).ok_or_else(|| unknown_token(Self::DESCRIPTION, token, names()))
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -288,7 +288,7 @@ impl Argument for FaultDuration {
         let mut time = None;
         let mut times = None;
         let mut gap = None;
-        while let Some((key, value)) = rest.pair() {
+        while let Some((key, value)) = rest.take_key_value() {
             match key {
                 "for" => time = Some(duration(value)?),
                 "times" => times = Some(Value::read(value)?),
@@ -331,7 +331,7 @@ impl Argument for FaultDuration {
 /// `[for=TIME]`: the time until the stopped member is restarted. The fault schedules the restart itself.
 impl Argument for Option<Nanos> {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
-        match rest.pair() {
+        match rest.take_key_value() {
             Some(("for", value)) => duration(value).map(Some),
             Some((key, _)) => Err(unknown_token("key", key, ["for"])),
             None => Ok(None),
@@ -346,7 +346,7 @@ impl Argument for Option<Nanos> {
         self.map_or(Ok(()), check::time)
     }
 
-    fn length(&self) -> Nanos {
+    fn total_duration(&self) -> Nanos {
         self.unwrap_or(Nanos::ZERO)
     }
 }

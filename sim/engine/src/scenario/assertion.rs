@@ -5,7 +5,7 @@ use super::{
     argument::Argument,
     check,
     parse::{Tokens, duration, node, unknown_token},
-    tokens::{has_client_quotes, quote, token_of},
+    tokens::{format_token, has_client_quotes, quote},
 };
 use iosdb_checker::history::{CommandReply, Outcome};
 use iosdb_core::{Nanos, NodeId, NodeSet};
@@ -52,7 +52,7 @@ const KEYWORDS: [(&str, Expected); 5] = [
 ];
 
 fn read_within(rest: &mut Tokens<'_>) -> Result<Option<Nanos>, String> {
-    match rest.pair() {
+    match rest.take_key_value() {
         Some(("within", time)) => duration(time).and_then(|time| check::time(time).map(|()| Some(time))),
         Some((key, _)) => Err(unknown_token("key", key, ["within"])),
         None if rest.take("within") => Err("a time limit is written as within=1s".into()),
@@ -225,7 +225,7 @@ impl Observed {
             Ok(Reply::Rejected(_)) => return Self { text, ..Expected::NotDone.into() },
             Ok(Reply::Summary(_)) | Err(_) => return Self { text, ..Expected::Unknown.into() },
         };
-        let is_ok = replies.iter().all(has_held);
+        let is_ok = replies.iter().all(all_conditions_held);
         let result = match List::new(request).items().zip(&replies).last() {
             // A refresh of an expired lease counts as not done, because the store rejects every other use of such a
             // lease.
@@ -237,9 +237,9 @@ impl Observed {
 }
 
 /// Whether all conditions have held, at any depth, and all refreshed leases exist.
-fn has_held(reply: &OperationReply<'_>) -> bool {
+fn all_conditions_held(reply: &OperationReply<'_>) -> bool {
     match reply {
-        OperationReply::Branch { succeeded, outcomes } => *succeeded && outcomes.iter().all(has_held),
+        OperationReply::Branch { succeeded, outcomes } => *succeeded && outcomes.iter().all(all_conditions_held),
         OperationReply::Refreshed(ttls) => ttls.items().all(|ttl| ttl > Nanos::ZERO),
         _ => true,
     }
@@ -250,7 +250,7 @@ impl fmt::Display for Expectation {
         let token = match &self.result {
             Expected::Value(value) if KEYWORDS.iter().any(|(keyword, _)| keyword.as_bytes() == value) => quote(value),
             Expected::Value(value) if has_client_quotes(value) => quote(value),
-            Expected::Value(value) => token_of(value),
+            Expected::Value(value) => format_token(value),
             other => KEYWORDS.iter().find(|(_, result)| result == other).expect("the others are keywords").0.into(),
         };
         write!(f, "expect {token}")?;
@@ -260,7 +260,7 @@ impl fmt::Display for Expectation {
 
 /// `WHO [within=TIME]` after `expect leader`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Leaders {
+pub struct LeaderExpectation {
     expected: ExpectedLeader,
     pub within: Option<Nanos>,
 }
@@ -270,7 +270,7 @@ enum ExpectedLeader {
     Any,
     None,
     New,
-    Same,
+    Unchanged,
     OneOf(NodeSet),
 }
 
@@ -278,10 +278,10 @@ const ROLES: [(&str, ExpectedLeader); 4] = [
     ("any", ExpectedLeader::Any),
     ("none", ExpectedLeader::None),
     ("new", ExpectedLeader::New),
-    ("same", ExpectedLeader::Same),
+    ("same", ExpectedLeader::Unchanged),
 ];
 
-impl Leaders {
+impl LeaderExpectation {
     /// Whether the current `leader` meets this expectation. `earlier` is the member that led when a fault last targeted
     /// `leader` or `follower`.
     pub(crate) fn holds(self, leader: Option<NodeId>, earlier: Option<NodeId>) -> bool {
@@ -290,13 +290,13 @@ impl Leaders {
             ExpectedLeader::Any => true,
             ExpectedLeader::None => false,
             ExpectedLeader::New => earlier.is_some_and(|earlier| earlier != leader),
-            ExpectedLeader::Same => earlier == Some(leader),
+            ExpectedLeader::Unchanged => earlier == Some(leader),
             ExpectedLeader::OneOf(nodes) => nodes.contains(leader),
         }
     }
 }
 
-impl Argument for Leaders {
+impl Argument for LeaderExpectation {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let role = ROLES.into_iter().find(|(keyword, _)| rest.take(keyword));
         let expected = match (role, rest.peek().filter(|token| !token.starts_with("within"))) {
@@ -321,8 +321,8 @@ impl Argument for Leaders {
     fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
         match self.expected {
             ExpectedLeader::OneOf(nodes) => nodes.check(scenario, has_trigger),
-            ExpectedLeader::New | ExpectedLeader::Same => {
-                check::require(scenario.plan.iter().any(|line| line.action.names_role()), || {
+            ExpectedLeader::New | ExpectedLeader::Unchanged => {
+                check::require(scenario.plan.iter().any(|line| line.action.targets_by_role()), || {
                     "\"new\" and \"same\" need an earlier fault of \"leader\" or \"follower\" to compare with".into()
                 })
             }

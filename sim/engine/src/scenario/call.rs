@@ -2,7 +2,7 @@
 
 use super::{
     parse::Tokens,
-    tokens::{Token, token_of},
+    tokens::{Token, format_token},
 };
 use iosdb_core::service::Access;
 use std::fmt;
@@ -44,7 +44,7 @@ impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.access == Access::Write { "propose" } else { "query" })?;
         self.arguments.iter().try_for_each(|argument| {
-            let is_plain = argument.split(|byte| *byte == b'=').all(|part| token_of(part).as_bytes() == part);
+            let is_plain = argument.split(|byte| *byte == b'=').all(|part| format_token(part).as_bytes() == part);
             write!(
                 f,
                 " {}",

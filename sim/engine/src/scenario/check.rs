@@ -83,19 +83,19 @@ impl Cluster {
 
 /// The first validation error of a scenario, if any.
 pub fn first_error(scenario: &Scenario) -> Option<(Location, String)> {
-    directives(scenario)
+    check_directives(scenario)
         .map_err(|(name, message)| (Location::Directive(name), message))
         .and_then(|()| {
             scenario.plan.iter().enumerate().try_for_each(|(position, line)| {
-                plan_line(scenario, line).map_err(|message| (Location::Plan(position), message))
+                check_plan_line(scenario, line).map_err(|message| (Location::Plan(position), message))
             })
         })
         .and_then(|()| {
             scenario.overrides.iter().enumerate().try_for_each(|(position, entry)| {
-                override_line(scenario, entry).map_err(|message| (Location::Override(position), message))
+                check_override(scenario, entry).map_err(|message| (Location::Override(position), message))
             })
         })
-        .and_then(|()| liveness(scenario).map_err(|message| (Location::Directive("liveness"), message)))
+        .and_then(|()| check_liveness(scenario).map_err(|message| (Location::Directive("liveness"), message)))
         .err()
 }
 
@@ -103,30 +103,30 @@ pub(crate) fn require(holds: bool, message: impl FnOnce() -> String) -> Result<(
     if holds { Ok(()) } else { Err(message()) }
 }
 
-fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
+fn check_directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     let in_directive = |name| move |message| (name, message);
-    cluster(&scenario.cluster).map_err(in_directive("cluster"))?;
+    check_cluster(&scenario.cluster).map_err(in_directive("cluster"))?;
     scenario.cluster.roles.keys().try_for_each(|id| member(scenario, *id)).map_err(in_directive("cluster"))?;
-    lifecycle(scenario).map_err(in_directive("lifecycle"))?;
-    links(&scenario.network).map_err(in_directive("network"))?;
-    links(&scenario.client_network).map_err(in_directive("client-network"))?;
+    check_lifecycle(scenario).map_err(in_directive("lifecycle"))?;
+    check_links(&scenario.network).map_err(in_directive("network"))?;
+    check_links(&scenario.client_network).map_err(in_directive("client-network"))?;
     scenario.sites.check(scenario)?;
-    order(scenario).map_err(in_directive("order"))?;
-    disk(scenario).map_err(in_directive("disk"))?;
+    check_order(scenario).map_err(in_directive("order"))?;
+    check_disk(scenario).map_err(in_directive("disk"))?;
     time(scenario.processor.message).and(rate(scenario.processor.throughput)).map_err(in_directive("processor"))?;
-    clocks(scenario).map_err(in_directive("clocks"))?;
-    workload(scenario).map_err(in_directive("workload"))?;
+    check_clocks(scenario).map_err(in_directive("clocks"))?;
+    check_workload(scenario).map_err(in_directive("workload"))?;
     require(scenario.run > Nanos::ZERO, || "a run must be longer than zero".into()).map_err(in_directive("run"))?;
     time(scenario.run).map_err(in_directive("run"))?;
     Ok(())
 }
 
 /// Rejects the settings that a run with the directive `lifecycle` would ignore.
-fn lifecycle(scenario: &Scenario) -> Result<(), String> {
+fn check_lifecycle(scenario: &Scenario) -> Result<(), String> {
     let Scenario { cluster, network, .. } = scenario;
     let is_plain = cluster.quorum == QuorumSpec::Majority
         && cluster.roles.is_empty()
-        && !(cluster.is_unsafe || cluster.restored || cluster.upgrades || scenario.has_calm_stretch)
+        && !(cluster.is_unsafe || cluster.restored || cluster.upgrades || scenario.has_calm_phase)
         && *network == Links { delay: network.delay, ..Links::default() }
         && (scenario.workload.clone(), scenario.order, scenario.processor.clone()) == Default::default()
         && scenario.sites.round_trips.is_empty()
@@ -138,7 +138,7 @@ fn lifecycle(scenario: &Scenario) -> Result<(), String> {
     })
 }
 
-fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
+fn check_etcd_clients(scenario: &Scenario) -> Result<(), String> {
     let etcd = scenario.workload.etcd;
     require(etcd.calls.max(etcd.watch_requests).max(etcd.lease_calls).max(etcd.rare_calls) <= OPERATIONS_MAX, || {
         format!("etcd_calls, etcd_watch_requests, etcd_lease_calls or etcd_rare_calls is above {OPERATIONS_MAX}")
@@ -152,7 +152,7 @@ fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
     require(etcd.buffer_bytes <= 1 << 20, || "etcd_buffer is above 1 MiB".into())
 }
 
-fn cluster(cluster: &Cluster) -> Result<(), String> {
+fn check_cluster(cluster: &Cluster) -> Result<(), String> {
     require((1..=NODES_MAX).contains(&cluster.nodes), || {
         format!("nodes={} is not within 1 to {NODES_MAX}", cluster.nodes)
     })?;
@@ -207,25 +207,25 @@ fn range(name: &str, (low, high): (Nanos, Nanos)) -> Result<(), String> {
     time(high)
 }
 
-fn links(links: &Links) -> Result<(), String> {
+fn check_links(links: &Links) -> Result<(), String> {
     range("delay", links.delay)?;
     range("late_by", links.late_by)?;
     per_million("drop", links.drop)?;
     per_million("duplicate", links.duplicate)?;
     per_million("reorder", links.reorder)?;
     per_million("late", links.late)?;
-    per_million("damage", links.damage)?;
+    per_million("damage", links.corruption)?;
     rate(links.bandwidth)?;
     require((1..=QUEUE_MAX).contains(&links.queue), || format!("queue={} is not within 1 to {QUEUE_MAX}", links.queue))
 }
 
-fn order(scenario: &Scenario) -> Result<(), String> {
+fn check_order(scenario: &Scenario) -> Result<(), String> {
     let (slow_link, delay) = scenario.order.link_and_delay();
     slow_link.map_or(Ok(()), |(from, to)| link(scenario, Some(from), Some(to)))?;
     time(delay)
 }
 
-fn disk(scenario: &Scenario) -> Result<(), String> {
+fn check_disk(scenario: &Scenario) -> Result<(), String> {
     let disk = &scenario.disk;
     range("latency", disk.latency)?;
     range("slow_by", disk.slow_by)?;
@@ -234,12 +234,12 @@ fn disk(scenario: &Scenario) -> Result<(), String> {
     per_million("slow", disk.slow)?;
     rate(disk.throughput)?;
     require(disk.has_syncs || scenario.cluster.is_unsafe, || format!("sync=off can lose writes; {ADD_UNSAFE}"))?;
-    require(!disk.has_unlimited_damage || scenario.liveness == Liveness::Off, || {
+    require(!disk.has_unlimited_corruption || scenario.liveness == Liveness::Off, || {
         "beyond=on allows more disk damage than the protocol survives, so it needs \"liveness off\"".into()
     })
 }
 
-fn clocks(scenario: &Scenario) -> Result<(), String> {
+fn check_clocks(scenario: &Scenario) -> Result<(), String> {
     for (position, (node, ppm)) in scenario.clocks.iter().enumerate() {
         member(scenario, *node)?;
         skew(scenario, *ppm)?;
@@ -256,7 +256,7 @@ pub(crate) fn skew(scenario: &Scenario, ppm: i32) -> Result<(), String> {
     })
 }
 
-fn workload(scenario: &Scenario) -> Result<(), String> {
+fn check_workload(scenario: &Scenario) -> Result<(), String> {
     let workload = &scenario.workload;
     let is_period = |period| (Nanos::secs(1)..=TIME_MAX).contains(&period);
     let periods = [workload.burst, workload.quiet];
@@ -271,7 +271,7 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
     require((1..=64).contains(&workload.in_flight), || "in_flight is not within 1 to 64".into())?;
     require(workload.value <= KEYS_MAX, || format!("value={} is above {KEYS_MAX}", workload.value))?;
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas add up to more than 100%".into())?;
-    etcd_clients(scenario)?;
+    check_etcd_clients(scenario)?;
     let can_archive =
         scenario.cluster.wall_clocks && scenario.cluster.clients > 0 && workload.archive >= Nanos::millis(10);
     require(workload.archive == Nanos::ZERO || can_archive, || {
@@ -279,12 +279,12 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
     })?;
     time(workload.archive)?;
     time(workload.lease)?;
-    range("think", workload.think)
+    range("think", workload.think_time)
 }
 
 /// Validates the liveness phase. Its *core* is the set of stable members, whose faults end when that phase begins.
-fn liveness(scenario: &Scenario) -> Result<(), String> {
-    let Liveness::Core { nodes, within } = &scenario.liveness else { return Ok(()) };
+fn check_liveness(scenario: &Scenario) -> Result<(), String> {
+    let Liveness::StableMembers { nodes, within } = &scenario.liveness else { return Ok(()) };
     time(*within)?;
     require(!scenario.cluster.is_unsafe, || "with \"unsafe\", no member has to recover: remove this line".into())?;
     require(nodes.is_sorted_by(|a, b| a < b), || "a node of the core is listed twice".into())?;
@@ -302,13 +302,13 @@ impl Scenario {
     pub fn stable_members(&self) -> Vec<NodeId> {
         match &self.liveness {
             Liveness::Off => Vec::new(),
-            Liveness::Core { nodes, .. } if nodes.is_empty() => self.cluster.members(),
-            Liveness::Core { nodes, .. } => nodes.clone(),
+            Liveness::StableMembers { nodes, .. } if nodes.is_empty() => self.cluster.members(),
+            Liveness::StableMembers { nodes, .. } => nodes.clone(),
         }
     }
 }
 
-fn plan_line(scenario: &Scenario, line: &Line) -> Result<(), String> {
+fn check_plan_line(scenario: &Scenario, line: &Line) -> Result<(), String> {
     match &line.condition {
         Condition::Next => {}
         Condition::At(at) => {
@@ -318,13 +318,13 @@ fn plan_line(scenario: &Scenario, line: &Line) -> Result<(), String> {
             client(scenario, *name)?;
             require(*operation >= 1, || "operations of a client are counted from 1".into())?;
         }
-        Condition::Event(trigger) => self::trigger(scenario, trigger)?,
+        Condition::Event(trigger) => check_trigger(scenario, trigger)?,
     }
     let has_trigger = matches!(line.condition, Condition::Event(_));
     line.action.check(scenario, has_trigger)
 }
 
-fn trigger(scenario: &Scenario, trigger: &Trigger) -> Result<(), String> {
+fn check_trigger(scenario: &Scenario, trigger: &Trigger) -> Result<(), String> {
     if let NodeSelector::Node(node) = trigger.selector {
         member(scenario, node)?;
     }
@@ -344,7 +344,7 @@ fn trigger(scenario: &Scenario, trigger: &Trigger) -> Result<(), String> {
     time(trigger.delay)
 }
 
-fn override_line(scenario: &Scenario, entry: &Override) -> Result<(), String> {
+fn check_override(scenario: &Scenario, entry: &Override) -> Result<(), String> {
     match entry {
         Override::Message { from, to, nth, effect, .. } => {
             link(scenario, *from, *to)?;

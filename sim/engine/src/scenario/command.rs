@@ -34,7 +34,7 @@ pub enum CommandKind {
     /// Any other request. The history gets only the changes that it causes.
     Unrecorded,
     /// `lease keep ID`: a refresh that repeats while the client lives.
-    Keep,
+    KeepAlive,
     /// The request reads the current revision, and then the watch begins. Without `from`, it begins at the next one.
     Watch { watch: Bytes, from: Option<Revision> },
 }
@@ -45,7 +45,7 @@ pub(super) fn split_command(line: &str) -> (&str, &str) {
 }
 
 /// The name of the lease that a token refers to, including its `$`; `None` if it refers to no named lease.
-fn name_in(token: &str) -> Option<&str> {
+fn lease_name_in(token: &str) -> Option<&str> {
     let name = token.strip_prefix("--lease=").unwrap_or(token);
     let letters = name.strip_prefix('$')?;
     (letters.starts_with(char::is_alphabetic)
@@ -62,16 +62,18 @@ impl Command {
         };
         let (text, lease_name) = match line.rsplit_once(" as ") {
             Some((text, name)) if line.starts_with("lease grant ") && !text.contains(';') => {
-                require(name_in(name) == Some(name), || "a lease is named as in \"lease grant 2s as $job\"".into())?;
+                require(lease_name_in(name) == Some(name), || {
+                    "a lease is named as in \"lease grant 2s as $job\"".into()
+                })?;
                 (text, Some(name.to_string()))
             }
             _ => (line, None),
         };
-        let (access, template, mut kind) = compile(text, &|_| Some(ANY_LEASE))?;
+        let EncodedCommand { access, request: template, mut kind } = encode_command(text, &|_| Some(ANY_LEASE))?;
         require(mode == ReadMode::Leader || access == Access::Read, || {
             format!("\"{text}\" writes, so it cannot be a {mode} read")
         })?;
-        let has_names = !split_before(text, |token| name_in(token).is_some()).1.is_empty();
+        let has_names = !split_before(text, |token| lease_name_in(token).is_some()).1.is_empty();
         match (&kind, List::new(&template).items().map(recorded_command).collect()) {
             (CommandKind::Unrecorded, Some(commands)) if !has_names => {
                 kind = CommandKind::Recorded(Operation { mode, commands });
@@ -86,7 +88,7 @@ impl Command {
 
     /// Encodes the request with the id of each named lease. Fails if `lease` returns `None` for one of the names.
     pub(crate) fn request(&self, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(Access, Bytes), String> {
-        compile(&self.text, lease).map(|(access, request, _)| (access, request))
+        encode_command(&self.text, lease).map(|encoded| (encoded.access, encoded.request))
     }
 
     pub(super) fn check(&self, scenario: &Scenario, action: &Action) -> Result<(), String> {
@@ -135,14 +137,21 @@ impl Command {
     }
 }
 
+/// The request that the text of a command stands for.
+struct EncodedCommand {
+    access: Access,
+    request: Bytes,
+    kind: CommandKind,
+}
+
 /// Converts the text of a command to an encoded request. `lease` returns the id for the name of a lease.
-fn compile(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(Access, Bytes, CommandKind), String> {
+fn encode_command(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<EncodedCommand, String> {
     let mut line = String::new();
     loop {
-        let (before, after) = split_before(rest, |token| name_in(token).is_some());
+        let (before, after) = split_before(rest, |token| lease_name_in(token).is_some());
         line += before;
         let token = after.split([' ', ';']).next().unwrap_or_default();
-        let Some(name) = name_in(token) else { break };
+        let Some(name) = lease_name_in(token) else { break };
         let id = lease(name).ok_or_else(|| format!("no line grants {name}; add \"c0 lease grant 2s as {name}\""))?;
         line += &token.replace(name, &id.to_string());
         rest = &after[token.len()..];
@@ -150,8 +159,8 @@ fn compile(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(A
     // The interactive client implements `watch` and `lease keep` as loops of their own, so its parser of requests does
     // not know them.
     let (line, kind) = match line.split_whitespace().collect::<Vec<_>>()[..] {
-        ["watch", ..] => return watch(&line),
-        ["lease", "keep" | "keep-alive", id] => (format!("lease refresh {id}"), CommandKind::Keep),
+        ["watch", ..] => return encode_watch(&line),
+        ["lease", "keep" | "keep-alive", id] => (format!("lease refresh {id}"), CommandKind::KeepAlive),
         ["lease", "keep" | "keep-alive", ..] => return Err("lease keep takes one lease, such as $job".into()),
         _ => (line.clone(), CommandKind::Unrecorded),
     };
@@ -181,11 +190,11 @@ fn compile(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(A
     require(split_rewrites(&request).len() == 1, || {
         "one request cannot write a key twice; give each write its own line".into()
     })?;
-    Ok((access, request, kind))
+    Ok(EncodedCommand { access, request, kind })
 }
 
 /// `watch [PREFIX | --key KEY] [--from REVISION]`.
-fn watch(line: &str) -> Result<(Access, Bytes, CommandKind), String> {
+fn encode_watch(line: &str) -> Result<EncodedCommand, String> {
     const USAGE: &str = "expected watch [PREFIX] or watch --key KEY, and perhaps --from REVISION";
     let arguments = text::words(line).map_err(|InvalidCommand(reason)| reason)?;
     let arguments = arguments.iter().skip(1);
@@ -211,7 +220,8 @@ fn watch(line: &str) -> Result<(Access, Bytes, CommandKind), String> {
     let keys = if is_prefix { Keys::with_prefix(key, b"", &mut end) } else { Keys::One(key) };
     let request = iosdb_store::encode(&[StoreOperation::count(keys)]).map_err(|error| error.to_string())?;
     let from = from.filter(|from| *from > 0).map(Revision);
-    Ok((Access::Read, request, CommandKind::Watch { watch: Watch::new(keys).to_bytes(), from }))
+    let kind = CommandKind::Watch { watch: Watch::new(keys).to_bytes(), from };
+    Ok(EncodedCommand { access: Access::Read, request, kind })
 }
 
 /// The command that the history records for an operation, if there is one. Reads of ranges are not recorded, because

@@ -180,7 +180,9 @@ impl MessageFields {
             PeerMessage::Fetch { from, .. } => (MessageKind::Fetch, None, Some(*from)),
             PeerMessage::Entries { entries, .. } => (MessageKind::Entries, None, entries.first().map(|entry| entry.0)),
             PeerMessage::HighWaterAsk { .. } => (MessageKind::HighWaterAsk, None, None),
-            PeerMessage::HighWater { view, high, .. } => (MessageKind::HighWater, Some(*view), Some(*high)),
+            PeerMessage::HighWater { view, highest_index: high, .. } => {
+                (MessageKind::HighWater, Some(*view), Some(*high))
+            }
             PeerMessage::SnapshotAsk { above } => (MessageKind::SnapshotAsk, None, Some(*above)),
             PeerMessage::SnapshotOffer { meta } => (MessageKind::SnapshotOffer, None, Some(meta.index)),
             PeerMessage::SnapshotAck { meta, .. } => (MessageKind::SnapshotAck, None, Some(meta.index)),
@@ -363,10 +365,10 @@ impl EventKind {
             | NodeEvent::Admin { .. }
             | NodeEvent::Audit { .. }
             | NodeEvent::AuditedRead { .. }
-            | NodeEvent::Timed { .. }
-            | NodeEvent::Resized { .. }
+            | NodeEvent::TimeOfDayBatch { .. }
+            | NodeEvent::CapacitiesBatch { .. }
             | NodeEvent::Denied { .. }
-            | NodeEvent::Whole => return None,
+            | NodeEvent::LogRepaired => return None,
         })
     }
 }

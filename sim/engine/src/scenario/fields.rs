@@ -349,7 +349,7 @@ record! { Links {
     "reorder" => reorder, "Messages that are overtaken, per million.";
     "late" => late, "Messages that arrive again after `late_by`, per million.";
     "late_by" => late_by;
-    "damage" => damage, "Corrupted messages, per million.";
+    "damage" => corruption, "Corrupted messages, per million.";
     "queue" => queue;
     "bandwidth" => bandwidth, "Bytes per second; 0 for no limit.";
     "buffer" => buffer;
@@ -362,7 +362,7 @@ record! { Disk {
     "torn" => torn, "Of the others, those that it tears, per million.";
     "slow" => slow, "Operations that take `slow_by` longer, per million.";
     "slow_by" => slow_by;
-    "beyond" => has_unlimited_damage, "Allows any damage that members can detect. Needs `liveness off`.";
+    "beyond" => has_unlimited_corruption, "Allows any damage that members can detect. Needs `liveness off`.";
     "throughput" => throughput, "Bytes per second; 0 for no limit.";
 } }
 
@@ -387,15 +387,15 @@ record! { Workload {
     "cas" => cas;
     "multi" => multi;
     "value" => value;
-    "think" => think, "A client's pause between requests.";
+    "think" => think_time, "A client's pause between requests.";
     "in_flight" => in_flight;
     "burst" => burst, "With `quiet`: how long clients work at a time.";
     "quiet" => quiet, "How long clients begin nothing after each burst.";
     "watches" => watches, "The watches of each client.";
     "lockers" => lockers, "The clients that compete for a lock, and write while they hold it.";
-    "claim" => claim;
+    "claim" => lock_kind;
     "observers" => observers;
-    "claim_faults" => claim_faults;
+    "claim_faults" => recipe_client_faults;
     "lease" => lease;
     "tokens" => tokens, "Whether those writes carry fencing tokens.";
     "bank_clients" => bank_clients;

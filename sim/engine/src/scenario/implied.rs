@@ -7,7 +7,7 @@ impl Scenario {
     /// The default length of the run: long enough for every line with an `at` condition, and for the end of its fault.
     pub(super) fn implied_run(&self) -> Nanos {
         let ends = self.plan.iter().filter_map(|line| match line.condition {
-            Condition::At(at) => Some(Nanos(at.0.saturating_add(line.action.length().0))),
+            Condition::At(at) => Some(Nanos(at.0.saturating_add(line.action.total_duration().0))),
             _ => None,
         });
         let shortest = Scenario::default().run;
@@ -31,10 +31,10 @@ impl Scenario {
         };
         let members = self.cluster.members();
         match Scenario::default().liveness {
-            _ if self.is_lifecycle => Liveness::Core { nodes: Vec::new(), within: Nanos::secs(90) },
+            _ if self.is_lifecycle => Liveness::StableMembers { nodes: Vec::new(), within: Nanos::secs(90) },
             _ if self.cluster.is_unsafe => Liveness::Off,
-            Liveness::Core { within, .. } if !members.iter().all(keeps_disk) => {
-                Liveness::Core { nodes: members.into_iter().filter(keeps_disk).collect(), within }
+            Liveness::StableMembers { within, .. } if !members.iter().all(keeps_disk) => {
+                Liveness::StableMembers { nodes: members.into_iter().filter(keeps_disk).collect(), within }
             }
             default => default,
         }

@@ -25,7 +25,7 @@ pub(super) fn set(rest: &mut Tokens<'_>) -> Result<Override, String> {
     let mut at_view = None;
     let mut index = None;
     let mut nth = None;
-    while let Some((key, value)) = rest.pair() {
+    while let Some((key, value)) = rest.take_key_value() {
         match key {
             "view" => at_view = Some(view(value)?),
             "index" => index = Some(Value::read(value)?),
@@ -43,13 +43,13 @@ pub(super) fn set(rest: &mut Tokens<'_>) -> Result<Override, String> {
 
 fn set_sync(rest: &mut Tokens<'_>) -> Result<Override, String> {
     let node = node(rest.next("a node")?)?;
-    let nth = match rest.pair() {
+    let nth = match rest.take_key_value() {
         Some(("nth", value)) => Value::read(value)?,
         _ => return Err("expected nth=K after the node, to select its K-th disk operation".into()),
     };
     let effect = match rest.next("lost, kept, torn or a length of time")? {
         "lost" => SyncEffect::Lost,
-        "kept" => SyncEffect::Kept,
+        "kept" => SyncEffect::Persisted,
         "torn" => SyncEffect::Torn,
         time => SyncEffect::Latency(
             duration(time).map_err(|_| unknown_token("effect", time, ["lost", "kept", "torn", "10ms"]))?,

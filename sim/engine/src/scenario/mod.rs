@@ -120,7 +120,7 @@ pub struct Scenario {
     /// The requirements for the time after the safety phase.
     pub liveness: Liveness,
     /// Whether the liveness phase, if there is one, ends with timed failovers and a long period without faults.
-    pub has_calm_stretch: bool,
+    pub has_calm_phase: bool,
     /// Whether the run is checked against the proved model of the protocol.
     pub refinement: Refinement,
 }
@@ -208,8 +208,8 @@ pub struct Cluster {
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
     /// The maximum number of members that each client initially knows; it learns the rest from those members. If a
-    /// client knows only some members, those are chosen from the stable members (see [`Liveness::Core`]), because any
-    /// other member can stay down permanently.
+    /// client knows only some members, those are chosen from the stable members (see [`Liveness::StableMembers`]),
+    /// because any other member can stay down permanently.
     pub known_members: u8,
     /// Which addresses work for native clients.
     pub reach: Reach,
@@ -286,7 +286,7 @@ pub struct Links {
     /// Minimum and maximum delay of the second delivery that `late` causes.
     pub late_by: (Nanos, Nanos),
     /// Probability that a message is corrupted in transit, so that the receiver closes the connection.
-    pub damage: u32,
+    pub corruption: u32,
     /// The maximum number of messages in flight on one link, 1 to [`QUEUE_MAX`]. Further messages are lost, as if the
     /// sender's buffer were full. Applies only in the safety phase.
     pub queue: u32,
@@ -305,7 +305,7 @@ impl Default for Links {
             reorder: 0,
             late: 0,
             late_by: (Nanos::millis(200), Nanos::millis(2000)),
-            damage: 0,
+            corruption: 0,
             queue: QUEUE_MAX,
             bandwidth: 0,
             buffer: 64 << 20,
@@ -334,7 +334,7 @@ pub struct Disk {
     pub slow_by: (Nanos, Nanos),
     /// Allows more corruption than the protocol promises to survive: any detectable corruption on any member. Liveness
     /// is then not required, but safety still is.
-    pub has_unlimited_damage: bool,
+    pub has_unlimited_corruption: bool,
     /// Bytes per second, for all files together; 0 for no limit.
     pub throughput: u64,
 }
@@ -348,7 +348,7 @@ impl Default for Disk {
             torn: 200_000,
             slow: 0,
             slow_by: (Nanos::millis(20), Nanos::millis(200)),
-            has_unlimited_damage: false,
+            has_unlimited_corruption: false,
             throughput: 0,
         }
     }
@@ -379,7 +379,7 @@ pub enum Liveness {
     /// paused. Their disks, their clocks, and their links to each other and to clients work normally. All other faults
     /// are permanent. The stable members must complete their repair without client traffic. Then all operations that
     /// clients have begun must finish. The time limit applies to each of these two stages.
-    Core {
+    StableMembers {
         /// The stable members. They must contain a phase 1 quorum and a phase 2 quorum. Empty means all nodes.
         nodes: Vec<NodeId>,
         /// The time limit for the repair, and separately for the operations.
@@ -434,7 +434,7 @@ impl Scenario {
     }
 
     /// Whether requests that are not recorded in the history may change the keys of the history.
-    pub(crate) fn has_outside_writes(&self) -> bool {
+    pub(crate) fn has_unrecorded_writes(&self) -> bool {
         self.workload.shared_keys || self.commands().any(|command| command.kind == CommandKind::Unrecorded)
     }
 
@@ -476,8 +476,8 @@ impl Default for Scenario {
             plan: Vec::new(),
             overrides: Vec::new(),
             run: Nanos::secs(2),
-            liveness: Liveness::Core { nodes: Vec::new(), within: Nanos::secs(20) },
-            has_calm_stretch: false,
+            liveness: Liveness::StableMembers { nodes: Vec::new(), within: Nanos::secs(20) },
+            has_calm_phase: false,
             refinement: Refinement::Off,
         }
     }

@@ -4,7 +4,7 @@ use super::{
     check,
     fields::{Percent, Value},
     parse::{Tokens, unknown_token},
-    tokens::token_of,
+    tokens::format_token,
 };
 use crate::{
     choice::{Chooser, Stream},
@@ -39,7 +39,7 @@ impl LockAction {
         check::require(name != b"lock" && !name.starts_with(b"lock/"), || {
             "a lock needs a name other than \"lock\", which the workload uses".into()
         })?;
-        let ttl = match is_lock.then(|| rest.pair()).flatten() {
+        let ttl = match is_lock.then(|| rest.take_key_value()).flatten() {
             Some(("ttl", time)) => Nanos::read(time)?,
             Some((key, _)) => return Err(unknown_token("key", key, ["ttl"])),
             None => Self::DEFAULT_TTL,
@@ -52,7 +52,7 @@ impl LockAction {
 
 impl fmt::Display for LockAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", if self.ttl.is_some() { "lock" } else { "unlock" }, token_of(&self.name))?;
+        write!(f, "{} {}", if self.ttl.is_some() { "lock" } else { "unlock" }, format_token(&self.name))?;
         self.ttl.filter(|ttl| *ttl != Self::DEFAULT_TTL).map_or(Ok(()), |ttl| write!(f, " ttl={ttl}"))
     }
 }
@@ -91,12 +91,12 @@ pub enum StoreCommand {
 
 impl Operation {
     /// An operation that only the leader is allowed to serve.
-    pub fn by_leader(commands: Vec<StoreCommand>) -> Self {
+    pub fn served_by_leader(commands: Vec<StoreCommand>) -> Self {
         Self { mode: ReadMode::Leader, commands }
     }
 
     /// Whether two of the operation's commands can write the same key.
-    fn writes_twice(&self) -> bool {
+    fn writes_a_key_twice(&self) -> bool {
         let keys: Vec<_> = self.commands.iter().filter_map(StoreCommand::written_key).collect();
         (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
     }
@@ -152,19 +152,21 @@ impl StoreCommand {
 impl fmt::Display for StoreCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StoreCommand::Get(key) => write!(f, "get {}", token_of(key)),
-            StoreCommand::Put(key, value) => write!(f, "put {} {}", token_of(key), token_of(value)),
-            StoreCommand::Delete(key) => write!(f, "delete {}", token_of(key)),
-            StoreCommand::Exists(key) => write!(f, "exists {}", token_of(key)),
+            StoreCommand::Get(key) => write!(f, "get {}", format_token(key)),
+            StoreCommand::Put(key, value) => write!(f, "put {} {}", format_token(key), format_token(value)),
+            StoreCommand::Delete(key) => write!(f, "delete {}", format_token(key)),
+            StoreCommand::Exists(key) => write!(f, "exists {}", format_token(key)),
             StoreCommand::Count => f.write_str("count"),
             StoreCommand::List { prefix, limit, from, keys_only } => {
                 let option = if *keys_only { " --keys-only" } else { "" };
-                write!(f, "ls {} --limit {limit}{option} (from {})", token_of(prefix), token_of(from))
+                write!(f, "ls {} --limit {limit}{option} (from {})", format_token(prefix), format_token(from))
             }
             StoreCommand::Absent(key, value) => {
-                write!(f, "if version({0}) = 0 then put {0} {1} end", token_of(key), token_of(value))
+                write!(f, "if version({0}) = 0 then put {0} {1} end", format_token(key), format_token(value))
             }
-            StoreCommand::Cas(key, old, new) => write!(f, "cas {} {} {}", token_of(key), token_of(old), token_of(new)),
+            StoreCommand::Cas(key, old, new) => {
+                write!(f, "cas {} {} {}", format_token(key), format_token(old), format_token(new))
+            }
         }
     }
 }
@@ -192,7 +194,7 @@ pub struct Workload {
     /// The minimum size of a value in bytes. Values are unique, so the history shows which write a read has seen.
     pub value: u32,
     /// The pause of a client between two operations.
-    pub think: (Nanos, Nanos),
+    pub think_time: (Nanos, Nanos),
     /// If not zero, clients work for this long, then start no operation for the duration `quiet`, and so on.
     pub burst: Nanos,
     /// The length of the quiet period after each burst.
@@ -204,12 +206,12 @@ pub struct Workload {
     /// The number of lockers: clients that compete for a lock, an election or a semaphore.
     pub lockers: u8,
     /// What the lockers compete for.
-    pub claim: LockRequestKind,
+    pub lock_kind: LockRequestKind,
     /// The number of clients that observe the current holder, if there are lockers.
     pub observers: u8,
     /// Whether the clients that run recipes (lockers and observers) get faults of their own: clock errors, early
     /// timeouts, rejected values and compacted watches.
-    pub claim_faults: bool,
+    pub recipe_client_faults: bool,
     /// If not zero, the first holder of the lock keeps it for the whole run, on a lease with this TTL.
     pub lease: Nanos,
     /// Whether lock holders attach their fencing tokens to their writes.
@@ -316,13 +318,13 @@ impl Default for Workload {
             cas: Percent(10),
             multi: Percent(5),
             value: 8,
-            think: (Nanos::millis(1), Nanos::millis(20)),
+            think_time: (Nanos::millis(1), Nanos::millis(20)),
             in_flight: 1,
             watches: 0,
             lockers: 0,
-            claim: LockRequestKind::Lock,
+            lock_kind: LockRequestKind::Lock,
             observers: 0,
-            claim_faults: false,
+            recipe_client_faults: false,
             lease: Nanos::ZERO,
             tokens: true,
             bank_clients: 0,
@@ -372,11 +374,11 @@ impl Workload {
     }
 
     /// The `number`-th generated operation of a client, counted from 1.
-    pub fn operation(&self, choose: Chooser, client: u8, number: u32) -> Operation {
+    pub fn operation(&self, chooser: Chooser, client: u8, number: u32) -> Operation {
         let choice_key = |decision: u64| [u64::from(client), u64::from(number), decision];
-        let roll = |decision| choose.between(0, 99, Stream::Operation, &choice_key(decision));
+        let roll = |decision| chooser.between(0, 99, Stream::Operation, &choice_key(decision));
         let store_command =
-            |position: u64, is_read: bool| self.store_command(choose, client, number, position, is_read);
+            |position: u64, is_read: bool| self.store_command(chooser, client, number, position, is_read);
         if roll(0) < u64::from(self.reads.0) {
             let mode = match () {
                 () if roll(3) < u64::from(self.participant.0) => ReadMode::Participant,
@@ -386,13 +388,13 @@ impl Workload {
             return Operation { mode, commands: vec![store_command(0, true)] };
         }
         if roll(1) >= u64::from(self.multi.0) {
-            return Operation::by_leader(vec![store_command(0, false)]);
+            return Operation::served_by_leader(vec![store_command(0, false)]);
         }
-        let count = choose.between(2, 4, Stream::Operation, &choice_key(2));
-        let mut operation = Operation::by_leader(Vec::new());
+        let count = chooser.between(2, 4, Stream::Operation, &choice_key(2));
+        let mut operation = Operation::served_by_leader(Vec::new());
         for position in 0..count {
             operation.commands.push(store_command(position, roll(10 + position) < 40));
-            if operation.writes_twice() {
+            if operation.writes_a_key_twice() {
                 let key =
                     operation.commands.pop().as_ref().and_then(StoreCommand::written_key).unwrap_or_default().to_vec();
                 operation.commands.push(StoreCommand::Get(key));
@@ -402,9 +404,9 @@ impl Workload {
     }
 
     /// The request of a client's `number`-th watch.
-    pub fn watch(&self, choose: Chooser, client: u8, number: u8) -> Bytes {
+    pub fn watch(&self, chooser: Chooser, client: u8, number: u8) -> Bytes {
         let sample = |high, decision| {
-            choose.between(0, high, Stream::Watch, &[u64::from(client), u64::from(number), decision, 0, 0])
+            chooser.between(0, high, Stream::Watch, &[u64::from(client), u64::from(number), decision, 0, 0])
         };
         let has_random_keys = self.random_clients > 0 && sample(2, 6) > 0;
         let generate_key = |decision| match has_random_keys {
@@ -426,13 +428,13 @@ impl Workload {
     }
 
     /// The pause of a client before its `number`-th generated operation.
-    pub fn think(&self, choose: Chooser, client: u8, number: u32) -> Nanos {
-        choose.duration(self.think, Stream::Think, &[u64::from(client), u64::from(number)])
+    pub fn think_time(&self, chooser: Chooser, client: u8, number: u32) -> Nanos {
+        chooser.duration(self.think_time, Stream::ThinkTime, &[u64::from(client), u64::from(number)])
     }
 
-    fn store_command(&self, choose: Chooser, client: u8, number: u32, position: u64, is_read: bool) -> StoreCommand {
+    fn store_command(&self, chooser: Chooser, client: u8, number: u32, position: u64, is_read: bool) -> StoreCommand {
         let sample = |low, high, decision: u64| {
-            choose.between(low, high, Stream::Operation, &[u64::from(client), u64::from(number), position, decision])
+            chooser.between(low, high, Stream::Operation, &[u64::from(client), u64::from(number), position, decision])
         };
         let key = format!("k{}", sample(0, u64::from(self.keys.max(1)) - 1, 0)).into_bytes();
         if is_read {
@@ -441,7 +443,7 @@ impl Workload {
                 2 | 3 => StoreCommand::Exists(key),
                 // A `list` operation involves all keys, which makes histories expensive to check. So most runs have
                 // none.
-                4 if choose.chance(250_000, Stream::Operation, &[u64::MAX]) => {
+                4 if chooser.chance(250_000, Stream::Operation, &[u64::MAX]) => {
                     let prefix = if sample(0, 1, 5) == 0 { b"k".to_vec() } else { b"k1".to_vec() };
                     StoreCommand::List {
                         prefix,
@@ -462,7 +464,7 @@ impl Workload {
         } else if roll < deletes + cas && sample(0, 7, 5) == 0 {
             StoreCommand::Absent(key, value)
         } else if roll < deletes + cas {
-            StoreCommand::Cas(key, self.guess_expected_value(choose, client, number, position), value)
+            StoreCommand::Cas(key, self.guess_expected_value(chooser, client, number, position), value)
         } else {
             StoreCommand::Put(key, value)
         }
@@ -470,9 +472,9 @@ impl Workload {
 
     /// Guesses the expected value for a compare-and-set: a value that some client might have written recently. If the
     /// expected value never matched, compare-and-set would test nothing.
-    fn guess_expected_value(&self, choose: Chooser, client: u8, number: u32, position: u64) -> Vec<u8> {
+    fn guess_expected_value(&self, chooser: Chooser, client: u8, number: u32, position: u64) -> Vec<u8> {
         let sample = |high, decision: u64| {
-            choose.between(0, high, Stream::Operation, &[u64::from(client), u64::from(number), position, decision])
+            chooser.between(0, high, Stream::Operation, &[u64::from(client), u64::from(number), position, decision])
         };
         let writer = sample(u64::from(client) + 1, 3);
         let operations_ago = 1 + sample(3, 4);

@@ -66,7 +66,7 @@ pub(super) fn read(rest: &mut Tokens<'_>) -> Result<Order, String> {
                 "nodes" => RankedBy::Nodes,
                 other => return Err(unknown_token("priority scope", other, ["links", "nodes"])),
             };
-            let step = match rest.pair() {
+            let step = match rest.take_key_value() {
                 Some(("step", value)) => duration(value)?,
                 Some((key, _)) => return Err(unknown_token("key", key, ["step"])),
                 None => return Err("expected step=TIME, the difference in delay between adjacent priorities".into()),

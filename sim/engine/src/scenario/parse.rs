@@ -37,16 +37,24 @@ impl FromStr for Scenario {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        with_line_numbers(text).map(|(scenario, ..)| scenario)
+        parse_with_line_numbers(text).map(|parsed| parsed.scenario)
     }
 }
 
-/// Parses a scenario. Also returns the line numbers, starting at 1, of its plan and of its overrides.
+/// A scenario, with the line numbers of its plan and of its overrides. Line numbers start at 1.
+#[derive(Default)]
+pub struct ParsedScenario {
+    pub scenario: Scenario,
+    pub plan_line_numbers: Vec<usize>,
+    pub override_line_numbers: Vec<usize>,
+}
+
+/// Parses a scenario, and records the line numbers of its parts.
 ///
 /// # Errors
 ///
 /// Returns the first error in the syntax, or else the first validation error.
-pub fn with_line_numbers(text: &str) -> Result<(Scenario, Vec<usize>, Vec<usize>), ParseError> {
+pub fn parse_with_line_numbers(text: &str) -> Result<ParsedScenario, ParseError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(ParseError { line: 1, message: format!("the text is longer than {TEXT_BYTES_MAX} bytes") });
     }
@@ -56,7 +64,8 @@ pub fn with_line_numbers(text: &str) -> Result<(Scenario, Vec<usize>, Vec<usize>
         reader.read_line(line_number, &tokens).map_err(|message| ParseError { line: line_number, message })?;
     }
     reader.finish()?;
-    Ok((reader.scenario, reader.plan_line_numbers, reader.override_line_numbers))
+    let Reader { scenario, plan_line_numbers, override_line_numbers, .. } = reader;
+    Ok(ParsedScenario { scenario, plan_line_numbers, override_line_numbers })
 }
 
 /// A scenario under construction, with the line numbers of its parts.
@@ -78,7 +87,7 @@ impl Reader {
         let directives = DIRECTIVES.iter().map(|(name, ..)| *name);
         let is_assertion = name == "expect" && rest.peek() == Some("leader");
         if is_assertion || ClientId::parse(name).is_some() || faults::NAMES.contains(&name) {
-            return self.plan_line(line_number, &Condition::Next, tokens);
+            return self.read_plan_line(line_number, &Condition::Next, tokens);
         }
         let Some(directive) = directives.clone().find(|directive| *directive == name) else {
             return Err(unknown_token("directive", name, directives.chain(faults::NAMES.iter().copied())));
@@ -88,8 +97,8 @@ impl Reader {
         }
         match directive {
             "at" | "when" | "before" | "after" => {
-                let condition = self.condition(directive, &mut rest)?;
-                return self.plan_line(line_number, &condition, rest.tokens);
+                let condition = self.read_condition(directive, &mut rest)?;
+                return self.read_plan_line(line_number, &condition, rest.tokens);
             }
             "set" => {
                 self.scenario.overrides.push(line::set(&mut rest)?);
@@ -100,7 +109,7 @@ impl Reader {
                     return Err(format!("\"{unique}\" may occur only once, and is already in line {line}"));
                 }
                 self.seen_directives.push((unique, line_number));
-                self.unique_directive(unique, &mut rest)?;
+                self.read_unique_directive(unique, &mut rest)?;
             }
         }
         rest.expect_end()
@@ -110,11 +119,11 @@ impl Reader {
         self.seen_directives.is_empty() && self.scenario.plan.is_empty() && self.scenario.overrides.is_empty()
     }
 
-    fn lacks(&self, directive: &str) -> bool {
+    fn lacks_directive(&self, directive: &str) -> bool {
         self.seen_directives.iter().all(|(seen, _)| *seen != directive)
     }
 
-    fn plan_line(&mut self, line_number: usize, condition: &Condition, rest: &[Token]) -> Result<(), String> {
+    fn read_plan_line(&mut self, line_number: usize, condition: &Condition, rest: &[Token]) -> Result<(), String> {
         for tokens in self.scenario.sites.expand(rest)? {
             let mut rest = Tokens { tokens: &tokens };
             self.scenario.plan.push(Line { condition: condition.clone(), action: Action::read(&mut rest)? });
@@ -125,7 +134,7 @@ impl Reader {
     }
 
     /// Parses a directive that may occur only once.
-    fn unique_directive(&mut self, directive: &str, rest: &mut Tokens<'_>) -> Result<(), String> {
+    fn read_unique_directive(&mut self, directive: &str, rest: &mut Tokens<'_>) -> Result<(), String> {
         let scenario = &mut self.scenario;
         match directive {
             "ios-scenario" => {
@@ -134,12 +143,12 @@ impl Reader {
                     return Err(format!("format {version} is unknown; this program reads format {FORMAT_VERSION}"));
                 }
             }
-            "expect" => scenario.expect = expectation(rest)?,
+            "expect" => scenario.expect = read_expectation(rest)?,
             "cluster" => {
                 self.has_client_count = rest.tokens.iter().any(|token| token.bytes.starts_with(b"clients="));
                 record(&mut scenario.cluster, rest)?;
             }
-            "reaches" => scenario.reaches = coverage_points(rest)?,
+            "reaches" => scenario.reaches = read_coverage_points(rest)?,
             "generated" => scenario.is_generated = true,
             "lifecycle" => scenario.is_lifecycle = true,
             "unsafe" => scenario.cluster.is_unsafe = true,
@@ -151,7 +160,7 @@ impl Reader {
             "disk" => record(&mut scenario.disk, rest)?,
             "processor" => record(&mut scenario.processor, rest)?,
             "clocks" => {
-                while let Some((key, value)) = rest.pair() {
+                while let Some((key, value)) = rest.take_key_value() {
                     let ppm = value.parse().map_err(|_| format!("\"{value}\" is not a whole number of ppm"))?;
                     scenario.clocks.push((node(key)?, ppm));
                 }
@@ -159,15 +168,15 @@ impl Reader {
             }
             "workload" => record(&mut scenario.workload, rest)?,
             "run" => scenario.run = duration(rest.next("a length of time")?)?,
-            "liveness" => scenario.liveness = liveness(rest)?,
-            "calm" => scenario.has_calm_stretch = true,
+            "liveness" => scenario.liveness = read_liveness(rest)?,
+            "calm" => scenario.has_calm_phase = true,
             "refinement" => scenario.refinement = refinement(rest.next("off, on or only")?)?,
             _ => unreachable!("`read_line` accepts only the words in DIRECTIVES"),
         }
         Ok(())
     }
 
-    fn condition(&mut self, directive: &str, rest: &mut Tokens<'_>) -> Result<Condition, String> {
+    fn read_condition(&mut self, directive: &str, rest: &mut Tokens<'_>) -> Result<Condition, String> {
         match directive {
             "at" => Ok(Condition::At(Time(duration(rest.next("a time, such as 12ms")?)?.0))),
             "after" => {
@@ -178,7 +187,7 @@ impl Reader {
                     parsed.ok_or_else(|| format!("\"{text}\" is not an operation of a client, such as c0.1"))?;
                 Ok(Condition::After { client, operation })
             }
-            when_or_before => trigger(when_or_before == "before", rest).map(Condition::Event),
+            when_or_before => read_trigger(when_or_before == "before", rest).map(Condition::Event),
         }
     }
 
@@ -189,10 +198,10 @@ impl Reader {
         if !self.has_client_count {
             self.scenario.cluster.clients = self.scenario.implied_clients();
         }
-        if self.lacks("run") {
+        if self.lacks_directive("run") {
             self.scenario.run = self.scenario.implied_run();
         }
-        if self.lacks("liveness") {
+        if self.lacks_directive("liveness") {
             self.scenario.liveness = self.scenario.implied_liveness();
         }
         let line_of = |location: &Location| match location {
@@ -244,7 +253,7 @@ impl<'a> Tokens<'a> {
     }
 
     /// Consumes the next token if it has the form `key=value`.
-    pub fn pair(&mut self) -> Option<(&'a str, &'a str)> {
+    pub fn take_key_value(&mut self) -> Option<(&'a str, &'a str)> {
         let pair = self.peek().and_then(|token| token.split_once('='));
         if pair.is_some() {
             self.tokens = &self.tokens[1..];
@@ -313,7 +322,7 @@ pub(crate) fn unknown_token<'a>(
 /// Parses `key=value` pairs, and sets the fields of `record` that they name.
 pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Tokens<'_>) -> Result<(), String> {
     let mut seen: Vec<&str> = Vec::new();
-    while let Some((key, value)) = rest.pair() {
+    while let Some((key, value)) = rest.take_key_value() {
         let key = if key == "members" && R::KEYS.contains(&"nodes") { "nodes" } else { key };
         if seen.contains(&key) {
             return Err(format!("{key} is set twice"));
@@ -337,7 +346,7 @@ pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Tokens<'_>) -> Result
     Ok(())
 }
 
-fn expectation(rest: &mut Tokens<'_>) -> Result<Expect, String> {
+fn read_expectation(rest: &mut Tokens<'_>) -> Result<Expect, String> {
     match rest.next("ok or violation")? {
         "ok" => Ok(Expect::Ok),
         "violation" => {
@@ -351,7 +360,7 @@ fn expectation(rest: &mut Tokens<'_>) -> Result<Expect, String> {
 }
 
 /// Parses the rest of a `reaches` line: names of coverage goals or counters, each with an optional count.
-fn coverage_points(rest: &mut Tokens<'_>) -> Result<Vec<(String, u64)>, String> {
+fn read_coverage_points(rest: &mut Tokens<'_>) -> Result<Vec<(String, u64)>, String> {
     let mut goals = Vec::new();
     while goals.is_empty() || !rest.is_at_end() {
         let token = rest.next("a situation or a counter, such as two_leaders or view_changes=2")?;
@@ -402,14 +411,14 @@ pub fn seed(text: &str) -> Result<u64, String> {
     parsed.map_err(|_| format!("\"{text}\" is not a seed: expected a whole number below 2^64, such as 42 or 0x51c3"))
 }
 
-fn liveness(rest: &mut Tokens<'_>) -> Result<Liveness, String> {
+fn read_liveness(rest: &mut Tokens<'_>) -> Result<Liveness, String> {
     if rest.take("off") {
         return Ok(Liveness::Off);
     }
-    let Liveness::Core { mut nodes, mut within } = Scenario::default().liveness else {
+    let Liveness::StableMembers { mut nodes, mut within } = Scenario::default().liveness else {
         unreachable!("the default scenario has a liveness phase")
     };
-    while let Some((key, value)) = rest.pair() {
+    while let Some((key, value)) = rest.take_key_value() {
         match key {
             "core" => {
                 nodes = value.split(',').map(node).collect::<Result<Vec<_>, _>>()?;
@@ -419,11 +428,11 @@ fn liveness(rest: &mut Tokens<'_>) -> Result<Liveness, String> {
             other => return Err(unknown_token("key", other, ["core", "within"])),
         }
     }
-    Ok(Liveness::Core { nodes, within })
+    Ok(Liveness::StableMembers { nodes, within })
 }
 
 /// Parses the event of a `when` line, or of a `before` line if `before` is set.
-fn trigger(before: bool, rest: &mut Tokens<'_>) -> Result<Trigger, String> {
+fn read_trigger(before: bool, rest: &mut Tokens<'_>) -> Result<Trigger, String> {
     let selector = match rest.next("a node, any or leader")? {
         "any" => NodeSelector::Any,
         "leader" => NodeSelector::Leader,
@@ -445,7 +454,7 @@ fn trigger(before: bool, rest: &mut Tokens<'_>) -> Result<Trigger, String> {
         EventKind::Receives(_) => "from",
         _ => "",
     };
-    while let Some((key, value)) = rest.pair() {
+    while let Some((key, value)) = rest.take_key_value() {
         match key {
             "index" => trigger.index = Some(Value::read(value)?),
             "view" => trigger.view = Some(view(value)?),

@@ -128,7 +128,7 @@ pub enum SyncEffect {
     /// If the machine loses power during the operation, none of its writes reach the disk.
     Lost,
     /// If the machine loses power during the operation, all of its writes reach the disk.
-    Kept,
+    Persisted,
     /// If the machine loses power during the operation, each of its writes is torn.
     Torn,
 }

@@ -81,7 +81,7 @@ impl fmt::Display for Scenario {
         if self.liveness != self.implied_liveness() {
             writeln!(f, "{}", self.liveness)?;
         }
-        if self.has_calm_stretch {
+        if self.has_calm_phase {
             writeln!(f, "calm")?;
         }
         if self.refinement != Refinement::Off {
@@ -218,7 +218,7 @@ impl fmt::Display for Override {
                 match effect {
                     SyncEffect::Latency(duration) => duration.fmt(f),
                     SyncEffect::Lost => f.write_str("lost"),
-                    SyncEffect::Kept => f.write_str("kept"),
+                    SyncEffect::Persisted => f.write_str("kept"),
                     SyncEffect::Torn => f.write_str("torn"),
                 }
             }
@@ -234,7 +234,7 @@ impl fmt::Display for Liveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Liveness::Off => f.write_str("liveness off"),
-            Liveness::Core { nodes, within } => {
+            Liveness::StableMembers { nodes, within } => {
                 f.write_str("liveness")?;
                 if !nodes.is_empty() {
                     let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();

@@ -55,14 +55,14 @@ impl Sites {
     }
 
     /// The longest distance and the longest sync.
-    pub fn slowest(&self) -> (Nanos, Nanos) {
+    pub fn longest_distance_and_sync(&self) -> (Nanos, Nanos) {
         let round_trip = self.round_trips.values().max().map_or(0, |time| time.0);
         (Nanos(round_trip / 2), self.syncs.values().max().copied().unwrap_or_default())
     }
 
     /// Reads the rest of a line with one of the three directives.
     pub(super) fn read(&mut self, directive: &str, rest: &mut Tokens<'_>) -> Result<(), String> {
-        while let Some((key, value)) = rest.pair() {
+        while let Some((key, value)) = rest.take_key_value() {
             let is_new = match directive {
                 "zones" => {
                     let ends = value.split(',').map(Endpoint::parse).collect::<Result<_, _>>()?;

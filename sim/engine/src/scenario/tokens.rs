@@ -106,7 +106,7 @@ fn quoted_token(text: &str) -> Result<(Token, &str), String> {
 }
 
 /// Formats a byte string as a token: unquoted if that is unambiguous, otherwise in quotes.
-pub fn token_of(bytes: &[u8]) -> String {
+pub fn format_token(bytes: &[u8]) -> String {
     let needs_no_quotes = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\#;=".contains(byte);
     match std::str::from_utf8(bytes) {
         Ok(text) if !bytes.is_empty() && bytes.iter().all(needs_no_quotes) => text.to_string(),
@@ -159,12 +159,12 @@ mod tests {
     fn all_bytes_round_trip() {
         for byte in 0..=255u8 {
             for bytes in [vec![byte], vec![b'a', byte], vec![byte, b' ', byte]] {
-                let tokens = split(&token_of(&bytes)).unwrap();
+                let tokens = split(&format_token(&bytes)).unwrap();
                 assert_eq!(tokens.len(), 1, "{bytes:?}");
                 assert_eq!(tokens[0].bytes, bytes);
             }
         }
-        assert_eq!(token_of(b""), "\"\"");
-        assert_eq!(token_of(b"0.12.1"), "0.12.1");
+        assert_eq!(format_token(b""), "\"\"");
+        assert_eq!(format_token(b"0.12.1"), "0.12.1");
     }
 }

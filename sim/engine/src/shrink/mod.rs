@@ -52,7 +52,7 @@ impl Runner for World {
     }
 
     fn trace(&mut self, scenario: &Scenario) -> Vec<String> {
-        self.lines(scenario)
+        self.trace_lines(scenario)
     }
 
     fn registry(&self) -> Registry {
@@ -67,8 +67,10 @@ pub struct Shrunk {
     pub scenario: Scenario,
     /// The violation that the shrunk scenario causes.
     pub violation: Violation,
-    /// The size of the scenario before and after shrinking.
-    pub sizes: (Size, Size),
+    /// The size of the scenario before shrinking.
+    pub original_size: Size,
+    /// The size of the shrunk scenario.
+    pub size: Size,
     /// The number of events in the run of the shrunk scenario.
     pub events: u64,
     /// The number of runs that were needed.
@@ -97,21 +99,22 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
         is_budget_exhausted: false,
         other_violations: BTreeMap::new(),
     };
-    if lacks_disruption(&shrinker.best.scenario, &shrinker.best.violation) {
+    if is_missing_expected_disruption(&shrinker.best.scenario, &shrinker.best.violation) {
         let mut shorter = shrinker.best.scenario.clone();
         let mut fired = shrinker.best.outcome.fired.iter();
         shorter.plan.retain(|_| fired.next() == Some(&true));
-        shrinker.attempt(&Candidate::of(&shorter));
+        shrinker.try_candidate(&Candidate::of(&shorter));
     } else {
-        shrinker.all_passes();
+        shrinker.run_all_passes();
     }
     let Shrinker { best, runs, is_budget_exhausted, other_violations, .. } = shrinker;
-    let sizes = (original_size, best.candidate.size());
+    let size = best.candidate.size();
     Some(Shrunk {
         events: best.outcome.events,
         scenario: best.scenario,
         violation: best.violation,
-        sizes,
+        original_size,
+        size,
         runs,
         is_budget_exhausted,
         other_violations,
@@ -121,7 +124,7 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
 /// Whether the violation is a failed assertion that expects a disruption, such as `expect fail`. The lines and settings
 /// before the assertion are what should cause that disruption. Without them the assertion would still fail, but for a
 /// trivial reason, so they must not be removed.
-fn lacks_disruption(scenario: &Scenario, violation: &Violation) -> bool {
+fn is_missing_expected_disruption(scenario: &Scenario, violation: &Violation) -> bool {
     let mut assertions = scenario.plan.iter().map(|line| &line.action).filter(|action| action.expects_disruption());
     assertions.any(|action| violation.text.starts_with(&format!("\"{action}\" is false")))
 }
@@ -150,7 +153,7 @@ struct Shrinker<'r> {
 
 impl Shrinker<'_> {
     /// Runs a candidate, and makes it `best` if it fails in the same way as the original. Returns true in that case.
-    fn attempt(&mut self, candidate: &Candidate) -> bool {
+    fn try_candidate(&mut self, candidate: &Candidate) -> bool {
         let found = self.reproduce(candidate);
         let still_fails = found.is_some();
         if let Some(found) = found {
@@ -189,11 +192,11 @@ impl Shrunk {
     /// A comment for the scenario file, to be passed to [`Scenario::with_explanation`]. It states the violation, and
     /// that the original scenario came from `origin`, such as "seed 77".
     pub fn explanation(&self, origin: &str) -> String {
-        let remark = match lacks_disruption(&self.scenario, &self.violation) {
+        let remark = match is_missing_expected_disruption(&self.scenario, &self.violation) {
             true => " All lines that acted are kept: this assertion says nothing without its faults.",
             false => "",
         };
-        format!("{}\nShrunk from {} lines of {origin}.{remark}", self.violation, self.sizes.0.lines)
+        format!("{}\nShrunk from {} lines of {origin}.{remark}", self.violation, self.original_size.lines)
     }
 }
 

@@ -28,7 +28,7 @@ const OPERATION_COUNTS: [u32; 8] = [1, 2, 3, 5, 8, 12, 20, 40];
 const ROUNDS_MAX: usize = 6;
 
 impl Shrinker<'_> {
-    pub(super) fn all_passes(&mut self) {
+    pub(super) fn run_all_passes(&mut self) {
         self.end_at_the_failure();
         self.drop_unused_lines();
         // The author of a handwritten scenario should recognise the result, so it is not replaced by another seed, and
@@ -65,11 +65,11 @@ impl Shrinker<'_> {
         if scenario.is_script() {
             return;
         }
-        if !violation.oracle.needs_a_whole_run() {
+        if !violation.oracle.decides_at_end_of_run() {
             let mut scenario = scenario.clone();
             end_at(&mut scenario, Nanos(round_up(violation.time.0)));
             scenario.liveness = Liveness::Off;
-            self.attempt(&Candidate::of(&scenario));
+            self.try_candidate(&Candidate::of(&scenario));
             return;
         }
         // This oracle decides only at the end of a run, but a shorter run may violate it too. The time limit of the
@@ -78,12 +78,12 @@ impl Shrinker<'_> {
             let mut scenario = self.best.scenario.clone();
             let run = Nanos(round_up(scenario.run.0 * eighths / 8));
             end_at(&mut scenario, run);
-            if scenario.run < self.best.scenario.run && self.attempt(&Candidate::of(&scenario)) {
+            if scenario.run < self.best.scenario.run && self.try_candidate(&Candidate::of(&scenario)) {
                 break;
             }
         }
         if self.target_violation.0 != Oracle::Liveness && self.best.scenario.liveness != Liveness::Off {
-            self.attempt(&self.best.candidate.with_directive(Liveness::Off.to_string()));
+            self.try_candidate(&self.best.candidate.with_directive(Liveness::Off.to_string()));
         }
     }
 
@@ -98,7 +98,7 @@ impl Shrinker<'_> {
         let mut reduced = scenario.clone();
         remove(&mut reduced.plan, &lines);
         remove(&mut reduced.overrides, &overrides);
-        self.attempt(&Candidate::of(&reduced));
+        self.try_candidate(&Candidate::of(&reduced));
     }
 
     /// Tries other seeds, with scenarios so small that most of them fit on a screen.
@@ -131,7 +131,7 @@ impl Shrinker<'_> {
                 else {
                     break;
                 };
-                if !self.attempt(&self.best.candidate.without_lines(removed)) {
+                if !self.try_candidate(&self.best.candidate.without_lines(removed)) {
                     begin += chunk_size;
                 }
             }
@@ -153,7 +153,7 @@ impl Shrinker<'_> {
                     Some(gap) if gap.starts_with("gap=") => position..position + 1,
                     _ => continue,
                 };
-                self.attempt(&self.best.candidate.without_tokens(line, optional_tokens));
+                self.try_candidate(&self.best.candidate.without_tokens(line, optional_tokens));
             }
             line += 1;
         }
@@ -169,12 +169,12 @@ impl Shrinker<'_> {
             let candidate =
                 self.best.candidate.without_endpoint('n', member).with_setting("cluster", "nodes", &remaining);
             // Some quorum systems are tied to a cluster size, so retry with majority quorums.
-            if !self.attempt(&candidate) {
-                self.attempt(&candidate.with_setting("cluster", "quorum", "majority"));
+            if !self.try_candidate(&candidate) {
+                self.try_candidate(&candidate.with_setting("cluster", "quorum", "majority"));
             }
         }
         if self.best.scenario.cluster.nodes < 3 {
-            self.attempt(&self.best.candidate.with_setting("cluster", "nodes", "3"));
+            self.try_candidate(&self.best.candidate.with_setting("cluster", "nodes", "3"));
         }
     }
 
@@ -190,14 +190,14 @@ impl Shrinker<'_> {
                 "clients",
                 &remaining.to_string(),
             );
-            self.attempt(&candidate);
+            self.try_candidate(&candidate);
         }
     }
 
     fn drop_operations(&mut self) {
         for ops in OPERATION_COUNTS {
             if ops < self.best.scenario.workload.ops
-                && self.attempt(&self.best.candidate.with_setting("workload", "ops", &ops.to_string()))
+                && self.try_candidate(&self.best.candidate.with_setting("workload", "ops", &ops.to_string()))
             {
                 break;
             }
@@ -214,7 +214,7 @@ impl Shrinker<'_> {
                 let mut begin = 1;
                 while self.best.candidate.line_count() == line_count && begin < self.best.candidate.tokens(line).len() {
                     let end = (begin + chunk_size).min(self.best.candidate.tokens(line).len());
-                    if !self.attempt(&self.best.candidate.without_tokens(line, begin..end)) {
+                    if !self.try_candidate(&self.best.candidate.without_tokens(line, begin..end)) {
                         begin = end;
                     }
                 }
@@ -235,7 +235,7 @@ impl Shrinker<'_> {
                     break;
                 };
                 for new in simpler_values(&value) {
-                    if self.attempt(&self.best.candidate.with_token(line, position, &new)) {
+                    if self.try_candidate(&self.best.candidate.with_token(line, position, &new)) {
                         break;
                     }
                 }
@@ -258,7 +258,7 @@ impl Shrinker<'_> {
             for line in trigger_points::event_triggered_lines(&self.best.scenario, position, &trigger_points) {
                 let mut scenario = self.best.scenario.clone();
                 scenario.plan[position] = line;
-                if self.attempt(&Candidate::of(&scenario)) {
+                if self.try_candidate(&Candidate::of(&scenario)) {
                     break;
                 }
             }
@@ -267,7 +267,7 @@ impl Shrinker<'_> {
 
     fn try_small_seeds(&mut self) {
         for seed in 0..self.best.scenario.seed.min(10) {
-            if self.attempt(&Candidate::of(&Scenario { seed, ..self.best.scenario.clone() })) {
+            if self.try_candidate(&Candidate::of(&Scenario { seed, ..self.best.scenario.clone() })) {
                 break;
             }
         }

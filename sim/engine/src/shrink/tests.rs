@@ -64,7 +64,7 @@ fn irrelevant_lines_are_removed() {
     let after = "expect violation window\ncluster window=3\nseed 0\nat 20ms cut n2>n1\nat 30ms crash all power\n\
                  run 51ms";
     assert_eq!(text(&shrunk.scenario), after);
-    assert_eq!((shrunk.sizes.0.lines, shrunk.sizes.1.lines, shrunk.is_budget_exhausted), (13, 7, false));
+    assert_eq!((shrunk.original_size.lines, shrunk.size.lines, shrunk.is_budget_exhausted), (13, 7, false));
     assert!(shrunk.explanation("seed 77").ends_with("Shrunk from 13 lines of seed 77."));
 }
 
@@ -82,7 +82,7 @@ fn irrelevant_links_are_removed() {
     );
     let shrunk = shrink(&before, SHRINK_BUDGET_EVENTS, &mut world).unwrap();
     assert_eq!(text(&shrunk.scenario).lines().nth(2), Some("at 10ms cut n2>n0 for=2ms"));
-    assert_eq!(shrunk.sizes.1.lines, 5, "{}", shrunk.scenario);
+    assert_eq!(shrunk.size.lines, 5, "{}", shrunk.scenario);
 }
 
 #[test]
@@ -114,7 +114,9 @@ fn exhausted_budget_stops_shrinking_and_is_reported() {
 fn liveness_time_limit_is_not_shrunk() {
     // With too short a time limit any run fails, and such a failure says nothing about the original defect.
     let mut world = FakeRunner(|scenario| match scenario.liveness {
-        Liveness::Core { within, .. } if within <= Nanos::millis(9345) => violation(Oracle::Liveness, "not done"),
+        Liveness::StableMembers { within, .. } if within <= Nanos::millis(9345) => {
+            violation(Oracle::Liveness, "not done")
+        }
         _ => None,
     });
     let shrunk =
@@ -143,7 +145,7 @@ fn a_larger_real_run_shrinks_to_a_file_that_fails_in_the_same_way() {
 fn check_real_run_shrinks(before: &Scenario, budget_events: u64) {
     let mut world = World::default();
     let shrunk = shrink(before, budget_events, &mut world).unwrap();
-    assert!(shrunk.sizes.1.lines <= 7, "{}", shrunk.scenario);
+    assert!(shrunk.size.lines <= 7, "{}", shrunk.scenario);
     let reparsed: Scenario = shrunk.scenario.with_explanation(&shrunk.explanation("a test")).parse().unwrap();
     assert_eq!(reparsed, shrunk.scenario);
     assert_eq!(world.run(&reparsed).violation, Some(shrunk.violation));

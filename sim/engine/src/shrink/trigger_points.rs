@@ -22,7 +22,7 @@ pub(super) fn event_triggered_lines(
     trigger_points: &[TriggerPoint],
 ) -> Vec<Line> {
     let Line { condition: Condition::At(time), action } = &scenario.plan[position] else { return Vec::new() };
-    if matches!(action, Action::Client { .. } | Action::Call { .. } | Action::Rot(_)) {
+    if matches!(action, Action::Client { .. } | Action::Call { .. } | Action::BitRot(_)) {
         return Vec::new();
     }
     let node = match action.target() {

@@ -129,7 +129,7 @@ impl Simulation {
         let model = move || -> Box<dyn Model> {
             let state = start.clone();
             let execute = Arc::clone(&execute);
-            Box::new(SequentialModel { state, answer: execute })
+            Box::new(SequentialModel { state, execute })
         };
         let system_under_test =
             Arc::into_inner(self.system_under_test).expect("a simulation gets its model before it is used");
@@ -164,7 +164,7 @@ impl Simulation {
     /// lowest seed. Returns `None` if all runs pass.
     #[must_use]
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
-        let sweep = Sweep { source: self.source(), seeds, shard: Shard::WHOLE, jobs: jobs() };
+        let sweep = Sweep { source: self.source(), seeds, shard: Shard::ALL_SEEDS, jobs: thread_count() };
         let failed = AtomicBool::new(false);
         let on_progress = |run_failed| _ = failed.fetch_or(run_failed, Ordering::Relaxed);
         // Threads take seeds in ascending order and finish every seed they start, so no lower failing seed is missed.
@@ -220,7 +220,7 @@ impl Simulation {
     }
 
     fn source(&self) -> ScenarioSource {
-        let version = self.system_under_test.service.program().map_or(1, |binary| binary.version);
+        let version = self.system_under_test.service.binary_info().map_or(1, |binary| binary.version);
         ScenarioSource::Service { old_version: self.system_under_test.old.as_ref().map(|old| old.version), version }
     }
 
@@ -230,22 +230,22 @@ impl Simulation {
 }
 
 /// The number of threads for a sweep: one for each CPU core.
-fn jobs() -> usize {
+fn thread_count() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
 /// A model made of a state and a function.
 struct SequentialModel<M, F> {
     state: M,
-    answer: Arc<F>,
+    execute: Arc<F>,
 }
 
 impl<M: Clone, F: Fn(&mut M, &[u8]) -> Vec<u8>> Model for SequentialModel<M, F> {
     fn write(&mut self, _: &ApplyContext, request: &[u8]) -> Vec<u8> {
-        (self.answer)(&mut self.state, request)
+        (self.execute)(&mut self.state, request)
     }
 
     fn read(&self, request: &[u8]) -> Vec<u8> {
-        (self.answer)(&mut self.state.clone(), request)
+        (self.execute)(&mut self.state.clone(), request)
     }
 }

@@ -12,7 +12,7 @@ use iosdb_core::Nanos;
 /// Writes each request of the shrunk run as a line of the scenario, and shrinks the result again. Returns `None` if the
 /// same failure does not occur without the random workload.
 pub(super) fn make_requests_explicit(mut world: World, shrunk: &Shrunk) -> Option<Shrunk> {
-    let (lines, _) = world.listen(&shrunk.scenario, String::new(), |lines, time, event| {
+    let (lines, _) = world.run_with_listener(&shrunk.scenario, String::new(), |lines, time, event| {
         if let TraceEvent::OperationBegan { client, request, .. } = event {
             *lines += &format!("at {time} c{client} {request}\n");
         }
@@ -27,7 +27,7 @@ pub(super) fn make_requests_explicit(mut world: World, shrunk: &Shrunk) -> Optio
     let old = &shrunk.violation;
     let new = &explicit.violation;
     let is_same = (old.oracle, old.property()) == (new.oracle, new.property());
-    is_same.then(|| Shrunk { sizes: (shrunk.sizes.0, explicit.sizes.1), runs: shrunk.runs + explicit.runs, ..explicit })
+    is_same.then(|| Shrunk { original_size: shrunk.original_size, runs: shrunk.runs + explicit.runs, ..explicit })
 }
 
 /// A runner that treats every scenario with random requests as passing, so that shrinking never chooses one.

@@ -21,11 +21,11 @@ use iosdb_core::{
 };
 
 /// How many requests the whole search may execute.
-const BUDGET: usize = 10_000;
+const REQUEST_BUDGET: usize = 10_000;
 /// The maximum number of requests in a generated sequence.
 const LENGTH_MAX: usize = 50;
 /// The time of the first request. It is late enough for the cluster to have elected a leader.
-const START: Nanos = Nanos::secs(1);
+const FIRST_REQUEST_TIME: Nanos = Nanos::secs(1);
 /// The shortest pause between two requests. It is long enough for a reply to arrive before the next request.
 const PAUSE_MIN: Nanos = Nanos::millis(20);
 /// The pauses after a request, of which one is picked at random.
@@ -45,20 +45,20 @@ pub(super) fn find_shortest(
     let mut best: Option<(usize, Shrunk)> = None;
     for seed in 0.. {
         let shortest = best.as_ref().map_or(usize::MAX, |(length, _)| *length);
-        if search.executed >= BUDGET || shortest == 1 {
+        if search.executed >= REQUEST_BUDGET || shortest == 1 {
             break;
         }
         let Some(sequence) = search.generate(seed, shortest.saturating_mul(2).min(LENGTH_MAX)) else { continue };
         let sequence = search.reduce(sequence);
         if sequence.len() < shortest
             && let Some(shrunk) = search.scenario(&sequence).and_then(|scenario| shrink(&scenario, 0, world))
-            && search.is_same(&shrunk.violation)
+            && search.is_same_violation(&shrunk.violation)
         {
             best = Some((sequence.len(), shrunk));
         }
     }
     let (_, shrunk) = best?;
-    Some(Shrunk { sizes: (Candidate::of(original).size(), shrunk.sizes.1), is_budget_exhausted: false, ..shrunk })
+    Some(Shrunk { original_size: Candidate::of(original).size(), is_budget_exhausted: false, ..shrunk })
 }
 
 struct Search<'a> {
@@ -73,7 +73,7 @@ impl Search<'_> {
     fn generate(&mut self, seed: u64, length: usize) -> Option<Sequence> {
         let mut clients: Vec<_> = (0..=seed % 3).map(|_| (self.system_under_test.actor)()).collect();
         let mut sequence = Vec::new();
-        let mut time = Time::ZERO + START;
+        let mut time = Time::ZERO + FIRST_REQUEST_TIME;
         let fails = self.fails(|state| {
             for number in 0..length as u32 {
                 let random = &mut Random::new(Chooser::new(seed), 0, number);
@@ -93,21 +93,21 @@ impl Search<'_> {
         for position in (0..sequence.len()).rev() {
             let mut shorter = sequence.clone();
             shorter.remove(position);
-            sequence = self.keep_failing(shorter).unwrap_or(sequence);
+            sequence = self.keep_if_failing(shorter).unwrap_or(sequence);
         }
-        let mut earliest = Time::ZERO + START;
+        let mut earliest = Time::ZERO + FIRST_REQUEST_TIME;
         for position in 0..sequence.len() {
             let mut faster = sequence.clone();
             let saved = sequence[position].0.since(earliest);
             faster[position..].iter_mut().for_each(|(time, _)| time.0 -= saved.0);
-            sequence = self.keep_failing(faster).unwrap_or(sequence);
+            sequence = self.keep_if_failing(faster).unwrap_or(sequence);
             earliest = sequence[position].0 + PAUSE_MIN;
         }
         sequence
     }
 
     /// Returns `sequence` if it still causes the original failure.
-    fn keep_failing(&mut self, sequence: Sequence) -> Option<Sequence> {
+    fn keep_if_failing(&mut self, sequence: Sequence) -> Option<Sequence> {
         let fails = self.fails(|state| sequence.iter().for_each(|(time, request)| drop(state.execute(*time, request))));
         fails.then_some(sequence)
     }
@@ -123,15 +123,16 @@ impl Search<'_> {
         };
         let violation = run_catching_panics(&mut run, self.original).violation;
         self.executed += 1 + state.index.0 as usize;
-        violation.is_some_and(|violation| self.is_same(&violation))
+        violation.is_some_and(|violation| self.is_same_violation(&violation))
     }
 
-    fn is_same(&self, violation: &Violation) -> bool {
+    fn is_same_violation(&self, violation: &Violation) -> bool {
         violation.oracle == Oracle::Health && violation.property() == self.property
     }
 
     fn scenario(&self, sequence: &Sequence) -> Option<Scenario> {
-        let mut text = format!("workload ops=0\nrun {}\nliveness off\n", Nanos(sequence.last()?.0.0) + START);
+        let mut text =
+            format!("workload ops=0\nrun {}\nliveness off\n", Nanos(sequence.last()?.0.0) + FIRST_REQUEST_TIME);
         for (time, request) in sequence {
             let (access, bytes) = parts(request);
             text += &format!(

@@ -61,7 +61,7 @@ impl Service for Adder {
     fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
         let Some(total) = self.snapshot.take() else { return Captured::End };
         part.extend(total.to_le_bytes());
-        Captured::Taken
+        Captured::Returned
     }
 
     fn snapshot_end(&mut self) {
@@ -129,7 +129,7 @@ fn each_bug_is_found_and_shrunk() {
         let failure = simulation.find(0..2000).unwrap_or_else(|| panic!("{bug:?} is not found"));
         assert_eq!(failure.violation.oracle, oracle, "{bug:?}: {}", failure.violation);
         let shrunk = simulation.shrink(&failure.scenario).unwrap();
-        assert!(shrunk.sizes.1.lines < shrunk.sizes.0.lines, "{bug:?}");
+        assert!(shrunk.size.lines < shrunk.original_size.lines, "{bug:?}");
         assert!(simulation.explain(&shrunk.scenario).contains("What went wrong"));
     }
 }
@@ -142,7 +142,7 @@ fn nondeterministic_run() -> (Simulation, Scenario) {
     let simulation = Simulation::new(Adder::default(), request);
     let scenario = "workload ops=3\nat 50ms pause n1 for=10ms\nrun 100ms\nliveness off".parse().unwrap();
     let source = ScenarioSource::Fixed(Box::new(scenario));
-    let sweep = Sweep { source, seeds: 0..200, shard: Shard::WHOLE, jobs: 1 };
+    let sweep = Sweep { source, seeds: 0..200, shard: Shard::ALL_SEEDS, jobs: 1 };
     let failed = AtomicBool::new(false);
     let campaign = sweep.run(&|| simulation.world(), &|| failed.load(Ordering::Relaxed), &|has_failed| {
         failed.store(has_failed, Ordering::Relaxed)
@@ -164,7 +164,7 @@ fn nondeterminism_is_replayed_and_explained_from_its_file_alone() {
 fn nondeterminism_is_shrunk_from_its_file_alone() {
     let (simulation, file) = nondeterministic_run();
     let shrunk = shrink::shrink(&file, 5000, &mut simulation.world()).unwrap();
-    assert!(shrunk.violation.oracle == Oracle::Determinism && shrunk.sizes.1 < shrunk.sizes.0);
+    assert!(shrunk.violation.oracle == Oracle::Determinism && shrunk.size < shrunk.original_size);
 }
 
 #[test]

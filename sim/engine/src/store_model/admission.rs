@@ -79,7 +79,7 @@ impl Execution<'_> {
             Operation::Delete { keys, limit, .. } => {
                 entries.within(keys).iter().take(limit as usize).map(|entry| -(entry.bytes() as i64)).sum()
             }
-            Operation::If { compares, then, otherwise } => match self.meets_all(compares) {
+            Operation::If { compares, then, otherwise } => match self.all_compares_hold(compares) {
                 Ok(succeeded) => self.growth_bytes(if succeeded { then } else { otherwise }),
                 Err(_) => self.growth_bytes(then) + self.growth_bytes(otherwise),
             },

@@ -14,7 +14,7 @@ use iosdb_store::{
 use std::rc::Rc;
 
 /// The tag that encodes the outcome of an operation without a result.
-const DONE: u8 = 11;
+const DONE_TAG: u8 = 11;
 
 /// The encoded outcome of an operation.
 pub(super) type Outcome = Result<Vec<u8>, ExecutionError>;
@@ -40,7 +40,7 @@ pub(super) struct Execution<'a> {
     /// Set by `AllowRewrites`: the request may change a key more than once.
     may_rewrite: bool,
     /// Set by `AllowLarge`: the request may visit and delete any number of keys.
-    is_large: bool,
+    allows_large: bool,
     deletion_bytes: usize,
     /// Whether this read request has already run a count-only range. Only the first count-only range may count the
     /// keys of an interval without visiting them.
@@ -62,7 +62,7 @@ impl<'a> Execution<'a> {
             leases_max: None,
             operation_count: 0,
             may_rewrite: false,
-            is_large: false,
+            allows_large: false,
             deletion_bytes: 0,
             has_counted: false,
             reply_bytes: 0,
@@ -104,18 +104,18 @@ impl<'a> Execution<'a> {
                 let suffix = format!("{:016x}{:04x}", self.before.revision.next().0, self.operation_count);
                 let key = [prefix, suffix.as_bytes()].concat();
                 self.write(&key, value, PutLease::To(lease))?;
-                return Ok([vec![5], with_length(&key)].concat());
+                return Ok([vec![5], length_prefixed(&key)].concat());
             }
             Operation::If { compares, then, otherwise } => {
-                let succeeded = self.meets_all(compares)?;
+                let succeeded = self.all_compares_hold(compares)?;
                 let outcomes = self.run_all(if succeeded { then } else { otherwise })?;
-                return Ok([vec![6, u8::from(succeeded)], with_length(&outcomes)].concat());
+                return Ok([vec![6, u8::from(succeeded)], length_prefixed(&outcomes)].concat());
             }
             Operation::Sizes(query) => return Ok(self.sizes(query)),
             Operation::Grant { lease, ttl } => return self.grant(lease, ttl),
             Operation::Refresh { leases } => {
                 let ttls: Vec<Nanos> = leases.items().map(|lease| self.refresh(lease)).collect();
-                return Ok([vec![8], with_length(&encode_list(&ttls))].concat());
+                return Ok([vec![8], length_prefixed(&encode_list(&ttls))].concat());
             }
             Operation::PlanUndo(query) => return self.plan_undo(query),
             Operation::DescribeLeases(query) => return Ok(self.describe_leases(query)),
@@ -138,11 +138,11 @@ impl<'a> Execution<'a> {
             Operation::Compact { revision } => self.state.oldest = revision,
             Operation::RaiseRevision { revision } => self.state.revision = self.state.revision.max(revision),
             Operation::Backup(BackupRequest::Report { time, .. }) if time.is_known() => {
-                self.state.last_backup = time.min(self.state.time())
+                self.state.last_backup = time.min(self.state.steady_time())
             }
             Operation::Backup(_) => {}
             Operation::AllowRewrites => self.may_rewrite = true,
-            Operation::AllowLarge => self.is_large = true,
+            Operation::AllowLarge => self.allows_large = true,
             Operation::Auth(AuthRequest::Quotas) => {
                 return Ok([vec![12], encode_list(&[AuthReply::Quotas(self.state.quotas().collect())])].concat());
             }
@@ -153,7 +153,7 @@ impl<'a> Execution<'a> {
             Operation::Alarm { alarm, is_active: true } => _ = self.state.alarms.insert(alarm),
             Operation::Alarm { alarm, is_active: false } => _ = self.state.alarms.remove(&alarm),
         }
-        Ok(vec![DONE])
+        Ok(vec![DONE_TAG])
     }
 
     // ---- Limits.
@@ -163,15 +163,16 @@ impl<'a> Execution<'a> {
     }
 
     /// Counts one visited key against the limit of the request.
-    pub fn visit(&mut self) -> Result<(), ExecutionError> {
-        let visits_max = if self.is_large { usize::MAX } else { self.model.limits.request_keys };
-        spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.limit_reached("request_keys"))
+    pub fn count_visited_key(&mut self) -> Result<(), ExecutionError> {
+        let visits_max = if self.allows_large { usize::MAX } else { self.model.limits.request_keys };
+        add_within_limit(&mut self.visited_keys, 1, visits_max)
+            .ok_or_else(|| self.model.record_limit_reached("request_keys"))
     }
 
     /// Fails if `bytes`, the total size of some deletion events, exceeds the limit. `AllowLarge` lifts that limit.
     fn check_deletion_bytes(&self, bytes: usize) -> Result<(), ExecutionError> {
-        let is_too_large = !self.is_large && bytes > self.model.limits.deletion_bytes;
-        if is_too_large { Err(self.model.limit_reached("deletion_bytes")) } else { Ok(()) }
+        let is_too_large = !self.allows_large && bytes > self.model.limits.deletion_bytes;
+        if is_too_large { Err(self.model.record_limit_reached("deletion_bytes")) } else { Ok(()) }
     }
 
     /// Counts bytes of the reply against the limit of the request.
@@ -179,8 +180,8 @@ impl<'a> Execution<'a> {
         // The first item of a read always fits, however large it is.
         let bytes =
             if self.is_read() && self.reply_bytes == 0 { bytes.min(self.model.limits.reply_bytes) } else { bytes };
-        spend(&mut self.reply_bytes, bytes, self.model.limits.reply_bytes)
-            .ok_or_else(|| self.model.limit_reached("reply_bytes"))
+        add_within_limit(&mut self.reply_bytes, bytes, self.model.limits.reply_bytes)
+            .ok_or_else(|| self.model.record_limit_reached("reply_bytes"))
     }
 
     pub fn push_pair(&mut self, pair: Pair<'_>, pairs: &mut Vec<u8>) -> Result<(), ExecutionError> {
@@ -204,7 +205,7 @@ impl<'a> Execution<'a> {
         if let Some(old) = old.filter(|_| previous) {
             self.push_pair(old.pair(), &mut pairs)?;
         }
-        Ok([vec![2], with_length(&pairs)].concat())
+        Ok([vec![2], length_prefixed(&pairs)].concat())
     }
 
     fn increment(&mut self, key: &[u8], delta: i64) -> Outcome {
@@ -247,7 +248,7 @@ impl<'a> Execution<'a> {
         let (deleted, rest) = matching.split_at(matching.len().min(limit as usize));
         for entry in deleted {
             self.check_no_rewrite(&entry.key)?;
-            self.visit()?;
+            self.count_visited_key()?;
             self.deletion_bytes += DELETION_BYTES + entry.key.len();
             self.check_deletion_bytes(self.deletion_bytes)?;
         }
@@ -328,7 +329,7 @@ impl<'a> Execution<'a> {
         let attached: Vec<Rc<Entry>> = self.state.entries.attached_to(id).filter(|_| with_keys).cloned().collect();
         let mut rest = vec![0];
         for entry in &attached {
-            let mut key = with_length(&entry.key);
+            let mut key = length_prefixed(&entry.key);
             match self.spend_reply_bytes(key.len()) {
                 Ok(()) => keys.append(&mut key),
                 Err(error) if !self.is_read() => return Err(error),
@@ -339,14 +340,14 @@ impl<'a> Execution<'a> {
                 }
             }
         }
-        Ok([tagged_numbers(9, &[id.0, ttl.0, self.state.time_until(end).0]), with_length(&keys), rest].concat())
+        Ok([tagged_numbers(9, &[id.0, ttl.0, self.state.time_until(end).0]), length_prefixed(&keys), rest].concat())
     }
 
     fn list_leases(&self, from: LeaseId) -> Vec<u8> {
         let ids = self.state.leases.keys().copied();
         let ids: Vec<LeaseId> = ids.filter(|id| *id >= from && self.lease(*id).is_ok()).collect();
         let (listed, rest) = ids.split_at(ids.len().min(self.model.limits.reply_bytes / 8));
-        [vec![10, u8::from(!rest.is_empty())], with_length(&encode_list(listed))].concat()
+        [vec![10, u8::from(!rest.is_empty())], length_prefixed(&encode_list(listed))].concat()
     }
 
     /// Removes a lease, and deletes the keys that are attached to it.
@@ -358,13 +359,13 @@ impl<'a> Execution<'a> {
 }
 
 /// Adds `amount` to `spent`, unless the sum would exceed `limit`.
-fn spend(spent: &mut usize, amount: usize, limit: usize) -> Option<()> {
+fn add_within_limit(spent: &mut usize, amount: usize, limit: usize) -> Option<()> {
     *spent = Some(*spent + amount).filter(|sum| *sum <= limit)?;
     Some(())
 }
 
 /// Encodes `bytes` with a length prefix.
-fn with_length(bytes: &[u8]) -> Vec<u8> {
+fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     encode_list(&[bytes])
 }
 
@@ -375,5 +376,6 @@ fn tagged_numbers(tag: u8, numbers: &[u64]) -> Vec<u8> {
 /// The outcome of a range or a deletion. `next` is the continuation key; it is present if more keys remain.
 pub(super) fn page_outcome(tag: u8, count: usize, pairs: &[u8], next: Option<&[u8]>) -> Vec<u8> {
     let more = vec![u8::from(next.is_some())];
-    [tagged_numbers(tag, &[count as u64]), with_length(pairs), more, with_length(next.unwrap_or_default())].concat()
+    [tagged_numbers(tag, &[count as u64]), length_prefixed(pairs), more, length_prefixed(next.unwrap_or_default())]
+        .concat()
 }

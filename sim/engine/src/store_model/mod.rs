@@ -109,7 +109,7 @@ pub struct StoreModel {
     quota_bytes: u64,
     state: State,
     /// A copy of all entries for each revision that changed a key.
-    copies: BTreeMap<Revision, Entries>,
+    entries_by_revision: BTreeMap<Revision, Entries>,
     /// All changes, including the compacted ones.
     changes: Vec<Change>,
     /// The timestamp of each revision that changed a key.
@@ -180,12 +180,12 @@ impl Entries {
 
 impl State {
     /// A copy of this state for a read at a member whose estimate of the leader's time is `leader_time`.
-    pub fn at(&self, leader_time: Time) -> Self {
+    pub fn with_leader_time(&self, leader_time: Time) -> Self {
         Self { leader_time, ..self.clone() }
     }
 
     /// The steady time: the time of day without the steps of the clock, so that it never goes back.
-    pub fn time(&self) -> UnixTime {
+    pub fn steady_time(&self) -> UnixTime {
         self.timestamp.time
     }
 
@@ -210,7 +210,8 @@ impl State {
         let next_expiry = lease_ends.chain(self.users.next_expiry(self.log_time)).min();
         let alarms: Vec<Alarm> = self.alarms.iter().copied().collect();
         let expected = (self.revision, self.oldest, self.bytes(), next_expiry, alarms);
-        let actual = (store.revision(), store.oldest(), store.bytes(), store.next_expiry(), store.usage().alarms);
+        let actual =
+            (store.revision(), store.oldest_revision(), store.bytes(), store.next_expiry(), store.usage().alarms);
         if actual != expected {
             return Some(format!(
                 "its revision, oldest revision, size, next expiry and alarms are {actual:?}, not {expected:?}"
@@ -243,7 +244,7 @@ impl StoreModel {
             reached_limits: RefCell::default(),
             quota_bytes,
             state: State { revision: Revision(1), ..State::default() },
-            copies: BTreeMap::from([(Revision(0), Entries::default())]),
+            entries_by_revision: BTreeMap::from([(Revision(0), Entries::default())]),
             changes: Vec::new(),
             timestamps: BTreeMap::new(),
             authors: vec![encode_list(&[Author::Unknown])],
@@ -255,7 +256,7 @@ impl StoreModel {
 
     /// Records that a limit is reached. Returns the error for that limit, which the caller ignores if it can give a
     /// partial result.
-    fn limit_reached(&self, limit: &'static str) -> ExecutionError {
+    fn record_limit_reached(&self, limit: &'static str) -> ExecutionError {
         self.reached_limits.borrow_mut().insert(limit);
         ExecutionError::TooLarge
     }
@@ -271,8 +272,8 @@ impl StoreModel {
     }
 
     /// The last revision up to `at` that changed a key, and the entries of that revision.
-    fn copy_at(&self, at: Revision) -> (Revision, &Entries) {
-        let (revision, entries) = self.copies.range(..=at).next_back().expect("revision 0 has a copy");
+    fn entries_at_revision(&self, at: Revision) -> (Revision, &Entries) {
+        let (revision, entries) = self.entries_by_revision.range(..=at).next_back().expect("revision 0 has a copy");
         (*revision, entries)
     }
 
@@ -290,7 +291,7 @@ impl StoreModel {
         let mut work = 0;
         for (_, lease) in expired {
             if work >= self.limits.expired_keys {
-                self.limit_reached("expired_keys");
+                self.record_limit_reached("expired_keys");
                 break;
             }
             self.set_author(Author::LeaseExpiry);
@@ -356,7 +357,7 @@ impl StoreModel {
         if has_changes {
             self.state.revision = before.revision.next();
             self.timestamps.insert(self.state.revision, self.state.timestamp);
-            self.copies.insert(self.state.revision, self.state.entries.clone());
+            self.entries_by_revision.insert(self.state.revision, self.state.entries.clone());
         }
         let history_bytes_max = self.history_bytes_max.min(self.state.history_capacity());
         while let Some(&(revision, bytes)) = self.history.front() {

@@ -13,17 +13,17 @@ type VisitedKey = (Vec<u8>, Option<Rc<Entry>>);
 
 impl Execution<'_> {
     /// Whether the conditions held before the request.
-    pub fn meets_all(&mut self, compares: List<'_, Compare<'_>>) -> Result<bool, ExecutionError> {
+    pub fn all_compares_hold(&mut self, compares: List<'_, Compare<'_>>) -> Result<bool, ExecutionError> {
         for compare in compares.items() {
             let mut is_met = None;
             for (_, entry) in self.visited_keys(compare.keys, self.before.revision, 0) {
-                self.visit()?;
-                is_met = entry.map(|entry| meets(&compare, Some(&entry.value), entry.metadata)).or(is_met);
+                self.count_visited_key()?;
+                is_met = entry.map(|entry| compare_holds(&compare, Some(&entry.value), entry.metadata)).or(is_met);
                 if is_met == Some(false) {
                     break;
                 }
             }
-            if !is_met.unwrap_or_else(|| meets(&compare, None, self.metadata_if_absent(&compare))) {
+            if !is_met.unwrap_or_else(|| compare_holds(&compare, None, self.metadata_if_absent(&compare))) {
                 return Ok(false);
             }
         }
@@ -34,7 +34,7 @@ impl Execution<'_> {
     /// revision of the key's deletion, as long as that has not been compacted.
     fn metadata_if_absent(&self, compare: &Compare<'_>) -> Metadata {
         let (Keys::One(key), Target::Changed(_)) = (compare.keys, compare.target) else { return Metadata::default() };
-        let deletion = self.model.retained(self.before).iter().rfind(|change| change.after.key == key);
+        let deletion = self.model.retained_changes(self.before).iter().rfind(|change| change.after.key == key);
         deletion.map(|change| change.after.metadata).unwrap_or_default()
     }
 
@@ -72,7 +72,7 @@ impl Execution<'_> {
         if order == Order::default() {
             self.page(&visited, limit as usize, part)
         } else {
-            self.sorted(&visited, limit as usize, part, order)
+            self.sorted_page(&visited, limit as usize, part, order)
         }
     }
 
@@ -89,10 +89,10 @@ impl Execution<'_> {
                 return Ok(page_outcome(1, count, &pairs, Some(key)));
             }
             if position == keys_max {
-                self.model.limit_reached(limit_name);
+                self.model.record_limit_reached(limit_name);
             }
             let has_capacity = position < keys_max
-                && self.visit().is_ok()
+                && self.count_visited_key().is_ok()
                 && entry.as_ref().is_none_or(|entry| self.push_part(entry, part, &mut pairs).is_ok());
             match (has_capacity, self.is_read()) {
                 (true, _) => count += usize::from(entry.is_some()),
@@ -103,8 +103,8 @@ impl Execution<'_> {
         Ok(page_outcome(1, count, &pairs, None))
     }
 
-    fn sorted(&mut self, visited: &[VisitedKey], limit: usize, part: Part, order: Order) -> Outcome {
-        visited.iter().try_for_each(|_| self.visit())?;
+    fn sorted_page(&mut self, visited: &[VisitedKey], limit: usize, part: Part, order: Order) -> Outcome {
+        visited.iter().try_for_each(|_| self.count_visited_key())?;
         let mut entries: Vec<&Entry> = visited.iter().filter_map(|(_, entry)| entry.as_deref()).collect();
         entries.sort_by(|left, right| {
             let ordering = match order.by {
@@ -136,7 +136,7 @@ impl Execution<'_> {
         if at == Revision(0) {
             return self.state.entries.clone();
         }
-        let mut entries = self.model.copy_at(at).1.clone();
+        let mut entries = self.model.entries_at_revision(at).1.clone();
         let next_changes = self.model.changes_in(at.next(), at.next().min(self.state.revision).next());
         for change in next_changes.iter().take(seen_changes as usize) {
             entries.replace(&change.after.key, (!change.deleted).then(|| change.after.clone()));
@@ -156,7 +156,7 @@ impl Execution<'_> {
     }
 
     fn has_changed_since(&self, at: Revision) -> bool {
-        at != Revision(0) && (!self.changes.is_empty() || self.model.copy_at(self.state.revision).0 > at)
+        at != Revision(0) && (!self.changes.is_empty() || self.model.entries_at_revision(self.state.revision).0 > at)
     }
 
     /// The keys within `keys` that a read visits. Each counts against the work limits. Every read visits the keys that
@@ -175,7 +175,7 @@ impl Execution<'_> {
     }
 }
 
-fn meets(compare: &Compare<'_>, value: Option<&[u8]>, metadata: Metadata) -> bool {
+fn compare_holds(compare: &Compare<'_>, value: Option<&[u8]>, metadata: Metadata) -> bool {
     let ordering = match compare.target {
         Target::Value(other) => value.map(|value| value.cmp(other)),
         Target::Version(other) => Some(metadata.version.cmp(&other)),

@@ -35,13 +35,13 @@ impl StoreModel {
         state.oldest = Revision(first);
         state.next_lease_id = Some(first + new_ids.len() as u64);
         // Undoing the first revision compares it with the revision before, so that one needs a copy too.
-        self.copies.insert(Revision(first - 1), state.entries.clone());
+        self.entries_by_revision.insert(Revision(first - 1), state.entries.clone());
         self.history.clear();
         self.history_bytes = 0;
     }
 
     pub fn has_keys_of(&self, revision: Revision, store: &Store) -> bool {
-        store.iter().eq(self.copy_at(revision).1.0.iter().map(|entry| entry.pair()))
+        store.iter().eq(self.entries_at_revision(revision).1.0.iter().map(|entry| entry.pair()))
     }
 
     /// Describes the first difference in the keys, leases, users, times or authors.

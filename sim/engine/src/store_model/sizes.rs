@@ -6,7 +6,7 @@ use iosdb_store::{List, Measure, SizePage, SizeQuery, SizeRow, encode_list};
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// A key or a change that the scan visits.
-struct Item<'a> {
+struct ScanItem<'a> {
     key: &'a [u8],
     value_bytes: usize,
     /// The cursor of a page that begins with this item.
@@ -46,15 +46,15 @@ impl Execution<'_> {
         [vec![32], encode_list(&[SizePage { rows: List::new(&rows), largest: List::new(&largest), cursor }])].concat()
     }
 
-    fn keys_from(&self, SizeQuery { prefix, cursor, .. }: SizeQuery<'_>) -> Vec<Item<'_>> {
+    fn keys_from(&self, SizeQuery { prefix, cursor, .. }: SizeQuery<'_>) -> Vec<ScanItem<'_>> {
         let entries =
             self.state.entries.0.iter().filter(|entry| entry.key.starts_with(prefix) && entry.key[..] >= *cursor);
         entries
-            .map(|entry| Item { key: &entry.key, value_bytes: entry.value.len(), cursor: entry.key.clone() })
+            .map(|entry| ScanItem { key: &entry.key, value_bytes: entry.value.len(), cursor: entry.key.clone() })
             .collect()
     }
 
-    fn changes_from(&self, cursor: &[u8]) -> Vec<Item<'_>> {
+    fn changes_from(&self, cursor: &[u8]) -> Vec<ScanItem<'_>> {
         let numbers: Vec<u64> = cursor.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
         let (first, skipped) = match numbers[..] {
             [revision, offset, ..] if revision >= self.state.oldest.0 => (Revision(revision), offset as usize),
@@ -70,7 +70,7 @@ impl Execution<'_> {
                 let earlier_change = changes[..offset].iter().rfind(|earlier| earlier.after.key == change.after.key);
                 let replaced = earlier_change.map(|earlier| &earlier.after).or(change.before.as_ref());
                 let cursor = [change.revision.0, offset as u64].map(u64::to_le_bytes).concat();
-                items.push(Item {
+                items.push(ScanItem {
                     key: &change.after.key,
                     value_bytes: replaced.map_or(0, |entry| entry.value.len()),
                     cursor,

@@ -6,7 +6,7 @@ use crate::{choice::Chooser, system_under_test::Random};
 use iosdb_core::{
     Caller, Configuration, ConfigurationSpec,
     message::Rejection,
-    service::{Access, ApplyContext, Captured, EventCursor, Integrity, Scrubbed, Service},
+    service::{Access, ApplyContext, Captured, EventCursor, Integrity, ScrubResult, Service},
 };
 use iosdb_store::{Limits, List, Operation, Range, Reply, Watch, encode_list};
 
@@ -78,9 +78,9 @@ impl Comparison {
         let time = if index.0 < 30 { UnixTime::UNKNOWN } else { UnixTime(index.0 + random.below(5)) };
         // For a while, the clock is set five seconds ahead.
         let time = time.shifted(5000 * (index.0 / 50 % 2).cast_signed());
-        let has_stepped = index.0.is_multiple_of(50);
-        self.store.set_time_of_day(time, has_stepped.then(|| log_time.since(self.model.state().log_time)));
-        self.model.set_time_of_day(time, has_stepped.then_some(log_time));
+        let has_clock_stepped = index.0.is_multiple_of(50);
+        self.store.set_wall_clock_time(time, has_clock_stepped.then(|| log_time.since(self.model.state().log_time)));
+        self.model.set_wall_clock_time(time, has_clock_stepped.then_some(log_time));
         self.store.advance(&context);
         self.model.begin_batch(log_time, self.history_bytes);
         if rejection.is_none() {
@@ -91,9 +91,9 @@ impl Comparison {
         }
         assert_eq!(self.model.state().difference(&self.store), None, "{operations:?}");
         // Scrub only one row per request, so that the state changes during a pass.
-        assert!(self.store.scrub(&mut 1) != Scrubbed::Corrupt && !self.store.is_corrupt(), "{operations:?}");
+        assert!(self.store.scrub(&mut 1) != ScrubResult::Corrupt && !self.store.is_corrupt(), "{operations:?}");
         assert_eq!(self.model.timestamp_difference(self.model.state(), &self.store), None, "{operations:?}");
-        let first_revision = first_revision.max(self.store.oldest());
+        let first_revision = first_revision.max(self.store.oldest_revision());
         let mut events = Vec::new();
         let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
         let mut from = EventCursor::from(first_revision);
@@ -114,7 +114,7 @@ impl Comparison {
         loop {
             let mut part = Vec::new();
             match self.store.snapshot_next(&mut part) {
-                Captured::Taken => assert!(copy.restore(&part), "{part:?}"),
+                Captured::Returned => assert!(copy.restore(&part), "{part:?}"),
                 Captured::Skipped => {}
                 Captured::End => break,
             }

@@ -17,14 +17,14 @@ pub(super) struct ModelTimestamp {
 }
 
 /// The author reduced to its user or, if it has no user, to its address.
-fn shortened(author: Author<'_>) -> Author<'_> {
+fn shortened_author(author: Author<'_>) -> Author<'_> {
     Author::Client { user: author.user(), address: author.address().filter(|_| author.user().is_none()), program: None }
 }
 
 impl StoreModel {
     /// Sets the time of day of the next batch. Must be called before [`StoreModel::begin_batch`]. `step_at` is the log
     /// time of the batch if it reports a step (a jump) of the clock.
-    pub fn set_time_of_day(&mut self, time: UnixTime, step_at: Option<Time>) {
+    pub fn set_wall_clock_time(&mut self, time: UnixTime, step_at: Option<Time>) {
         self.state.calendar.set(time, step_at.map(|log_time| log_time.since(self.state.log_time)));
         let time = self.state.calendar.now();
         if time.is_known() && !self.state.timestamp.time.is_known() {
@@ -55,7 +55,7 @@ impl StoreModel {
             return author;
         }
         let history_entries =
-            self.retained(state).iter().flat_map(|change| change.before.iter().chain([&change.after]));
+            self.retained_changes(state).iter().flat_map(|change| change.before.iter().chain([&change.after]));
         let timestamps =
             state.entries.0.iter().chain(history_entries).map(|entry| self.timestamps[&entry.metadata.modified]);
         let used_indexes: BTreeSet<usize> = timestamps
@@ -64,14 +64,15 @@ impl StoreModel {
             .collect();
         let authors_in_use: Vec<Author<'_>> =
             used_indexes.into_iter().map(|index| self.author(index)).filter(is_client).collect();
-        let short_author = shortened(author);
+        let short_author = shortened_author(author);
         if authors_in_use.contains(&author)
-            || authors_in_use.len() + authors_in_use.iter().filter(|other| shortened(**other) == short_author).count()
+            || authors_in_use.len()
+                + authors_in_use.iter().filter(|other| shortened_author(**other) == short_author).count()
                 < full_authors_max
         {
             return author;
         }
-        self.limit_reached("authors");
+        self.record_limit_reached("authors");
         if authors_in_use.contains(&short_author) || authors_in_use.len() < self.limits.authors {
             short_author
         } else {
@@ -89,11 +90,11 @@ impl StoreModel {
         state: &State,
         ModelTimestamp { time, author }: ModelTimestamp,
     ) -> ChangeTimestamp<'_> {
-        ChangeTimestamp { time: state.calendar.time_of_day(time), author: self.author(author) }
+        ChangeTimestamp { time: state.calendar.wall_clock_time(time), author: self.author(author) }
     }
 
     /// The changes that have not been compacted.
-    pub(super) fn retained(&self, state: &State) -> &[Change] {
+    pub(super) fn retained_changes(&self, state: &State) -> &[Change] {
         self.changes_in(state.oldest, state.revision.next())
     }
 
@@ -113,7 +114,7 @@ impl StoreModel {
     pub(super) fn revision_at(&self, state: &State, time: UnixTime) -> Result<Revision, ExecutionError> {
         let time_of = |change: &Change| self.timestamps[&change.revision].time;
         let revision_at = |time| {
-            let later = self.retained(state).iter().find(|change| time_of(change) > time);
+            let later = self.retained_changes(state).iter().find(|change| time_of(change) > time);
             later.map_or(state.revision, |change| Revision(change.revision.0 - 1))
         };
         let time = state
@@ -122,13 +123,13 @@ impl StoreModel {
             .map_err(|candidates| ExecutionError::DoubtfulTime(candidates.map(revision_at)))?;
         let oldest_time = match state.first_time {
             (_, revision) if revision < state.oldest => {
-                self.retained(state).first().map_or(state.timestamp.time, time_of)
+                self.retained_changes(state).first().map_or(state.timestamp.time, time_of)
             }
             (_, Revision(1)) => UnixTime::UNKNOWN,
             (time, _) => time,
         };
         if time < oldest_time || !state.timestamp.time.is_known() && state.revision > Revision(1) {
-            return Err(ExecutionError::TimeTooOld(state.calendar.time_of_day(oldest_time)));
+            return Err(ExecutionError::TimeTooOld(state.calendar.wall_clock_time(oldest_time)));
         }
         // The model searches the compacted changes too. So if a compaction makes the store's result wrong, the two
         // results differ.
@@ -173,7 +174,7 @@ impl StoreModel {
             count += u32::from(encoded.is_some());
             bytes.extend(encoded.unwrap_or_default());
         }
-        let now = state.calendar.time_of_day(state.timestamp.time);
+        let now = state.calendar.wall_clock_time(state.timestamp.time);
         let page = ChangePage { changes: List::new(&bytes), cursor, oldest: state.oldest, now };
         Ok([vec![13], encode_list(&[page])].concat())
     }
@@ -187,8 +188,8 @@ impl StoreModel {
         let value_len = length(event.pair);
         let truncate =
             |pair: Pair<'c>| Pair { value: &pair.value[..length(pair).min(query.value_bytes) as usize], ..pair };
-        event.pair = truncate(event.pair);
         event.previous = previous.map(truncate);
+        event.pair = truncate(event.pair);
         let timestamp = self.timestamp(state, self.timestamps[&change.revision]);
         encode_list(&[TimestampedEvent { event, timestamp, value_len, previous_len, is_compacted }])
     }

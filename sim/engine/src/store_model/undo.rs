@@ -33,7 +33,7 @@ impl Execution<'_> {
         if first > state.revision.next() || last > state.revision {
             return Err(ExecutionError::FutureRevision(state.revision));
         }
-        let known_keys = state.entries.0.iter().chain(model.retained(state).iter().map(|change| &change.after));
+        let known_keys = state.entries.0.iter().chain(model.retained_changes(state).iter().map(|change| &change.after));
         let known_keys: BTreeSet<&[u8]> =
             known_keys.map(|entry| &entry.key[..]).filter(|key| keys.contains(key)).collect();
         let mut steps = Vec::new();
@@ -46,7 +46,7 @@ impl Execution<'_> {
             };
             let earlier = Revision(if deletions_only { undone.revision } else { first }.0.saturating_sub(1));
             let [wanted, current] =
-                [model.copy_at(earlier).1, &state.entries].map(|entries| entries.get(key).map(content));
+                [model.entries_at_revision(earlier).1, &state.entries].map(|entries| entries.get(key).map(content));
             if self.spend_reply_bytes(key.len() + wanted.map_or(0, |content| content.value.len())).is_err() {
                 next = Some(key);
                 break;
@@ -85,10 +85,9 @@ impl Execution<'_> {
                 key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
                 granted: model.timestamp(state, details.timestamp),
                 pair: pair.map(|pair| Pair { value: truncated(pair.value, SHOWN_VALUE_BYTES_MAX), ..pair }),
-                written:
-                    state.calendar.time_of_day(
-                        pair.map(|pair| model.timestamps[&pair.metadata.modified]).unwrap_or_default().time,
-                    ),
+                written: state.calendar.wall_clock_time(
+                    pair.map(|pair| model.timestamps[&pair.metadata.modified]).unwrap_or_default().time,
+                ),
             }));
         }
         let mut rows = Vec::new();

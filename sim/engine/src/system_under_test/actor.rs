@@ -1,6 +1,6 @@
 //! Simulated clients that react to their replies, and a check that sees each command with its reply.
 
-use super::{Model, Random, Request, duplicate};
+use super::{Model, Random, Request, clone_by_encoding};
 use iosdb_core::{
     Time,
     service::{ApplyContext, Service, Timed},
@@ -78,8 +78,8 @@ impl<M: StateMachine> Actor for TypedActor<M> {
         }
         let encode = |request: TypedRequest<M>| request.encode().expect("`duplicate` has encoded it");
         match (self.decide)(random, news) {
-            Request::Write(command) => Request::Write(encode(TypedRequest::Command(duplicate(&command)))),
-            Request::Read(query) => Request::Read(encode(TypedRequest::Query(duplicate(&query)))),
+            Request::Write(command) => Request::Write(encode(TypedRequest::Command(clone_by_encoding(&command)))),
+            Request::Read(query) => Request::Read(encode(TypedRequest::Query(clone_by_encoding(&query)))),
         }
     }
 

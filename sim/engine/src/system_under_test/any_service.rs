@@ -95,8 +95,8 @@ impl Service for AnyService {
         delegate!(self, service => service.query_at(leader_time, request, reply));
     }
 
-    fn program(&self) -> Option<BinaryInfo> {
-        delegate!(self, service => service.program())
+    fn binary_info(&self) -> Option<BinaryInfo> {
+        delegate!(self, service => service.binary_info())
     }
 
     fn version(&self) -> u32 {
@@ -152,8 +152,8 @@ impl Watchable for AnyService {
         delegate!(self, service => service.watched_keys(watch))
     }
 
-    fn oldest(&self) -> Revision {
-        delegate!(self, service => service.oldest())
+    fn oldest_revision(&self) -> Revision {
+        delegate!(self, service => service.oldest_revision())
     }
 
     fn oldest_in_memory(&self) -> Revision {
@@ -260,12 +260,12 @@ impl Costs for AnyService {
 }
 
 impl Timed for AnyService {
-    fn time_of_day(&self) -> Option<UnixTime> {
-        delegate!(self, service => service.time_of_day())
+    fn wall_clock_time(&self) -> Option<UnixTime> {
+        delegate!(self, service => service.wall_clock_time())
     }
 
-    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
-        delegate!(self, service => service.set_time_of_day(time, stepped_after));
+    fn set_wall_clock_time(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
+        delegate!(self, service => service.set_wall_clock_time(time, stepped_after));
     }
 
     fn advance(&mut self, context: &ApplyContext) {
@@ -286,7 +286,7 @@ impl Timed for AnyService {
 }
 
 impl Integrity for AnyService {
-    fn scrub(&mut self, budget: &mut iosdb_core::work::Work) -> iosdb_core::service::Scrubbed {
+    fn scrub(&mut self, budget: &mut iosdb_core::work::Work) -> iosdb_core::service::ScrubResult {
         delegate!(self, service => service.scrub(budget))
     }
 

@@ -65,7 +65,7 @@ impl<M: StateMachine + Send + Sync + 'static> Checked<M> {
 }
 
 impl<M: StateMachine> Checked<M> {
-    fn restored(&self) -> M {
+    fn restored_copy(&self) -> M {
         ObservableState::of(&self.state).load().expect("a snapshot can be loaded")
     }
 
@@ -81,7 +81,7 @@ impl<M: StateMachine> Checked<M> {
         let reply = match command {
             Some(command) => {
                 encode(command, &mut bytes).expect("the command was decoded");
-                encode_reply(&new.apply(duplicate(command), context))
+                encode_reply(&new.apply(clone_by_encoding(command), context))
             }
             None => {
                 new.expire(context);
@@ -112,8 +112,9 @@ impl<M: StateMachine> StateMachine for Checked<M> {
 
     fn apply(&mut self, command: M::Command, context: &Context) -> M::Reply {
         self.compare_with_old(Some(&command), context);
-        let mut copy = self.restored();
-        let reply = same_reply(copy.apply(duplicate(&command), context), self.state.apply(command, context));
+        let mut copy = self.restored_copy();
+        let reply =
+            assert_same_reply(copy.apply(clone_by_encoding(&command), context), self.state.apply(command, context));
         self.check(&copy);
         reply
     }
@@ -124,7 +125,7 @@ impl<M: StateMachine> StateMachine for Checked<M> {
 
     fn expire(&mut self, context: &Context) {
         self.compare_with_old(None, context);
-        let mut copy = self.restored();
+        let mut copy = self.restored_copy();
         copy.expire(context);
         self.state.expire(context);
         self.check(&copy);
@@ -135,7 +136,7 @@ impl<M: StateMachine> StateMachine for Checked<M> {
     }
 
     fn query(&self, query: M::Query) -> M::QueryReply {
-        same_reply(self.restored().query(duplicate(&query)), self.state.query(query))
+        assert_same_reply(self.restored_copy().query(clone_by_encoding(&query)), self.state.query(query))
     }
 
     /// Always 0, because the quotas of scenarios are generated for the store. With its real size, a type would have all
@@ -171,11 +172,11 @@ impl<M: StateMachine> StateMachine for Checked<M> {
 
 impl<M: Serialize> fmt::Debug for Checked<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&show(&self.state))
+        f.write_str(&describe_state(&self.state))
     }
 }
 
-fn show(state: &impl Serialize) -> String {
+fn describe_state(state: &impl Serialize) -> String {
     let json = serde_json::to_string(state).unwrap_or_else(|_| "a state that JSON cannot show".into());
     format!("{json:.SHOWN_CHARS_MAX$}")
 }
@@ -185,8 +186,8 @@ fn assert_same_state<M: StateMachine>(old: &ObservableState, new: &M) {
     assert!(
         ObservableState { snapshot: snapshot(&loaded), ..*old } == ObservableState::of(new),
         "the old program has another state, checksum or deadline. {NEEDS_VERSION}. Old: {}. New: {}",
-        show(&loaded),
-        show(new)
+        describe_state(&loaded),
+        describe_state(new)
     );
 }
 
@@ -205,13 +206,13 @@ fn snapshot<M: StateMachine>(state: &M) -> Vec<Vec<u8>> {
 }
 
 /// Copies a request by encoding and decoding it, because requests need not implement `Clone`.
-pub(crate) fn duplicate<T: Serialize + DeserializeOwned>(request: &T) -> T {
+pub(crate) fn clone_by_encoding<T: Serialize + DeserializeOwned>(request: &T) -> T {
     let mut bytes = Vec::new();
     encode(request, &mut bytes).and_then(|()| decode(&bytes)).expect("a request can be encoded and decoded")
 }
 
 /// Asserts that both replies have the same encoding, and that it can be decoded. Returns `reply`.
-fn same_reply<R: Serialize + DeserializeOwned>(reply_of_copy: R, reply: R) -> R {
+fn assert_same_reply<R: Serialize + DeserializeOwned>(reply_of_copy: R, reply: R) -> R {
     let bytes = encode_reply(&reply);
     assert!(bytes == encode_reply(&reply_of_copy), "{DIFFERENCE}");
     match decode_reply::<R>(&bytes) {

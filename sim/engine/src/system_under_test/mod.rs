@@ -11,7 +11,7 @@ mod upgrade;
 pub(crate) use actor::{Actor, TypedActor, TypedModel};
 pub use actor::{Applied, News};
 pub(crate) use any_service::AnyService;
-pub(crate) use checked::{Checked, UpgradeRole, duplicate};
+pub(crate) use checked::{Checked, UpgradeRole, clone_by_encoding};
 pub(crate) use model_check::{ClientOperation, Model, Step};
 pub(crate) use notation::Notation;
 pub(crate) use upgrade::{OldBinary, OldType, RAISE_KEYWORD};
@@ -36,13 +36,13 @@ pub struct Random {
     choose: Chooser,
     client: u8,
     number: u32,
-    draws: u64,
+    sample_count: u64,
 }
 
 impl Random {
     #[doc(hidden)]
     pub fn new(choose: Chooser, client: u8, number: u32) -> Self {
-        Self { choose, client, number, draws: 0 }
+        Self { choose, client, number, sample_count: 0 }
     }
 
     /// Returns a random number from 0 to `limit` - 1, inclusive.
@@ -51,8 +51,8 @@ impl Random {
     /// Panics if `limit` is 0.
     pub fn below(&mut self, limit: u64) -> u64 {
         assert!(limit > 0, "there is no number below 0");
-        self.draws += 1;
-        let choice_key = [u64::from(self.client), u64::from(self.number), self.draws];
+        self.sample_count += 1;
+        let choice_key = [u64::from(self.client), u64::from(self.number), self.sample_count];
         self.choose.between(0, limit - 1, Stream::Request, &choice_key)
     }
 

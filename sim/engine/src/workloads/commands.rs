@@ -41,7 +41,7 @@ struct State {
     /// The request of each `lease keep`, by its line.
     refreshes: BTreeMap<usize, Bytes>,
     /// The outcome of opening each watch, by its line.
-    openings: BTreeMap<usize, Observed>,
+    watch_open_outcomes: BTreeMap<usize, Observed>,
 }
 
 struct Pending {
@@ -86,8 +86,8 @@ impl Workload for Commands {
 
     /// Covers only watches that have not started. Once a watch has started, the workload `watches` reports it, and that
     /// workload is queried first.
-    fn watched(&self, world: &World, line: usize) -> Option<Observed> {
-        world.state::<State>().openings.get(&line).cloned()
+    fn observed_watch_output(&self, world: &World, line: usize) -> Option<Observed> {
+        world.state::<State>().watch_open_outcomes.get(&line).cloned()
     }
 }
 
@@ -127,7 +127,7 @@ impl Driver<'_> {
         let Ok((access, request)) = command.request(&|name| self.state().leases.get(name).copied()) else {
             return false;
         };
-        let number = self.world.begin_unrecorded(line, client, command, command.mode != ReadMode::Stale);
+        let number = self.world.begin_unrecorded_operation(line, client, command, command.mode != ReadMode::Stale);
         let mode = if access == Access::Read { ExecutionMode::Read(command.mode) } else { ExecutionMode::Write };
         self.send_command(line, (client, OperationId(number.into())), mode, request);
         true
@@ -169,18 +169,20 @@ impl Driver<'_> {
             Outcome::Done { reply, .. } => {
                 (Observed::of_reply(&pending.request, reply), reply_text(&pending.request, reply))
             }
-            Outcome::NotDone { why: reason } => (Expected::NotDone.into(), reason.to_string()),
-            Outcome::Unknown { why: reason } => (Expected::Unknown.into(), reason.to_string()),
+            Outcome::NotDone { reason } => (Expected::NotDone.into(), reason.to_string()),
+            Outcome::Unknown { reason } => (Expected::Unknown.into(), reason.to_string()),
         };
         if let (Some(name), Some(OperationReply::Granted { lease, .. })) = (command.lease_name, last_reply(outcome)) {
             self.state_mut().leases.insert(name, lease);
         }
         if matches!(command.kind, CommandKind::Watch { .. }) {
             let no_events = Observed { text: Vec::new(), ..Expected::value(0).into() };
-            self.state_mut().openings.insert(pending.line, if observed.is_ok { no_events } else { observed.clone() });
+            self.state_mut()
+                .watch_open_outcomes
+                .insert(pending.line, if observed.is_ok { no_events } else { observed.clone() });
         }
         match (command.kind, outcome) {
-            (CommandKind::Keep, _) => {
+            (CommandKind::KeepAlive, _) => {
                 let delay = self.refresh_delay(pending.sent_at, outcome);
                 self.state_mut().refreshes.insert(pending.line, pending.request);
                 if let Some(delay) = delay {
@@ -198,7 +200,7 @@ impl Driver<'_> {
         }
         if let Ok(number) = u32::try_from(operation.0) {
             self.world.fold_digest(u64::from(number) << 8 | u64::from(client));
-            self.world.end_unrecorded(client, number, &observed, description);
+            self.world.end_unrecorded_operation(client, number, &observed, description);
         }
         true
     }
@@ -217,7 +219,12 @@ impl Driver<'_> {
         for key @ (_, OperationId(id)) in dropped {
             self.state_mut().pending.remove(&key);
             if let Ok(number) = u32::try_from(id) {
-                self.world.end_unrecorded(client, number, &Expected::Unknown.into(), "the client crashed".into());
+                self.world.end_unrecorded_operation(
+                    client,
+                    number,
+                    &Expected::Unknown.into(),
+                    "the client crashed".into(),
+                );
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Chooses when members are audited. An audit runs the checks of one member that are too expensive for every event.
 
-use super::{World, client_driver::OPERATOR};
+use super::{World, client_driver::OPERATOR_CONNECTION};
 use crate::{choice::Stream, oracles::Kind, system_under_test::AnyService};
 use iosdb_core::{ConnectionId, Input, NodeId, recover::Recovery};
 
@@ -33,7 +33,7 @@ impl World {
         let choose = self.choose;
         let event = self.outcome.events;
         self.pending_checks.next_audit_event = event + choose.between(1, 2 * EVENTS_PER_AUDIT, Stream::Audit, &[event]);
-        self.audit(NodeId(choose.between(0, self.processes.len() as u64 - 1, Stream::Audit, &[event, 1]) as u8));
+        self.audit_member(NodeId(choose.between(0, self.processes.len() as u64 - 1, Stream::Audit, &[event, 1]) as u8));
         self.rebuild_during_faults();
     }
 
@@ -41,23 +41,23 @@ impl World {
     /// leave.
     pub(super) fn audit_at_end(&mut self) {
         let ids: Vec<NodeId> = self.processes.iter().map(|process| process.id).collect();
-        ids.iter().for_each(|id| self.audit(*id));
+        ids.iter().for_each(|id| self.audit_member(*id));
         let id = ids[self.choose.between(0, ids.len() as u64 - 1, Stream::Audit, &[]) as usize];
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
         let connections =
             (0..).zip(&self.connections).filter(|(_, connection)| connection.node == (id, process.incarnation));
-        let connections = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]);
+        let connections = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR_CONNECTION]);
         let mut inputs: Vec<_> = connections.map(|connection| Input::ClientClosed { connection }).collect();
         let local_time = process.clock.read(now);
         self.for_each_workload(|workload, world| inputs.extend(workload.close_gateway(world, id)));
-        self.emit(Kind::ClientsLeft { id, local_time, inputs: &inputs, gateway: &self.gateway_sizes(id) });
+        self.emit(Kind::AllClientsDisconnected { id, local_time, inputs: &inputs, gateway: &self.gateway_sizes(id) });
     }
 
-    fn audit(&mut self, id: NodeId) {
+    fn audit_member(&mut self, id: NodeId) {
         if !self.processes[usize::from(id.0)].has_flipped_bit {
             let config = &self.config_of(id);
-            self.emit(Kind::Audited { id, config, was_ever_corrupted: self.budget.was_ever_corrupted(id) });
+            self.emit(Kind::AuditDue { id, config, was_ever_corrupted: self.budget.was_ever_corrupted(id) });
         }
     }
 }

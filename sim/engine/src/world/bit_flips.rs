@@ -8,13 +8,13 @@ use super::{
     faults::{Fault, Occurrence},
     trace_event::FaultText,
 };
-use crate::{choice::Stream, outcome::Counter, scenario::faults::Flip, system_under_test::AnyService};
+use crate::{choice::Stream, outcome::Counter, scenario::faults::FlipBit, system_under_test::AnyService};
 use iosdb_store::MemoryPart;
 
-impl Fault for Flip {
+impl Fault for FlipBit {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let id = occurrence.node();
-        let choice = world.choose.u64(Stream::Rot, &[u64::from(id.0), world.now().0]) as usize;
+        let choice = world.choose.u64(Stream::BitRot, &[u64::from(id.0), world.now().0]) as usize;
         let process = &mut world.processes[usize::from(id.0)];
         let Some(AnyService::Store(store)) = process.node.as_mut().map(|node| node.service_to_corrupt()) else {
             return false;
@@ -26,7 +26,7 @@ impl Fault for Flip {
         }
         process.has_flipped_bit = true;
         world.outcome.counters.count(Counter::BitsFlipped);
-        world.describe(id, || FaultText {
+        world.trace_member_fault(id, || FaultText {
             label: "bit flips",
             trace: "a bit of a value flips in memory".into(),
             explanation: format!("A bit of a value flips in the memory of {id}."),

@@ -4,7 +4,7 @@
 
 use super::{
     World,
-    disk::SECTOR,
+    disk::SECTOR_BYTES,
     fault_budget::{BitRotTarget, SNAPSHOT_BIT_ROT_BYTES, SNAPSHOT_HEADER_BYTES},
     trace_event::FaultText,
 };
@@ -34,7 +34,7 @@ impl World {
             match self.budget.choose_bit_rot_target(self.choose, id, part, index, corruption) {
                 BitRotTarget::Nothing => return false,
                 BitRotTarget::Forbidden => {
-                    self.outcome.counters.count(Counter::RotRefused);
+                    self.outcome.counters.count(Counter::BitRotOverBudget);
                     return false;
                 }
                 BitRotTarget::Bytes(record, file, extent) => (record, file, extent),
@@ -47,7 +47,7 @@ impl World {
                         .durable_length(file)
                         .saturating_sub(SNAPSHOT_HEADER_BYTES);
                     let position =
-                        self.choose.between(0, length.saturating_sub(1), Stream::Rot, &[u64::from(id.0), length]);
+                        self.choose.between(0, length.saturating_sub(1), Stream::BitRot, &[u64::from(id.0), length]);
                     (
                         None,
                         file,
@@ -60,14 +60,14 @@ impl World {
         if !self.corrupt_extent(id, part, file, (offset, length), corruption) {
             return false;
         }
-        if corruption == Corruption::Bit && self.budget.record_flip(id, (file, offset, length)) {
+        if corruption == Corruption::Bit && self.budget.record_bit_flip(id, (file, offset, length)) {
             self.ghost().on_disk_made_readable();
         }
-        sometimes!(self.outcome, NewestRecordRots, self.budget.is_newest_sealed_eagerly(id, record));
+        sometimes!(self.outcome, NewestRecordCorrupted, self.budget.is_newest_sealed_eagerly(id, record));
         self.emit(Kind::DiskCorrupted(id));
         self.budget.record_bit_rot(id, record, part, (file, offset, length));
         sometimes!(self.outcome, ReliesOnRepairedCopy, self.budget.relies_on_repairs());
-        self.describe(id, || {
+        self.trace_member_fault(id, || {
             let part = part.word();
             let corruption = corruption.word();
             FaultText {
@@ -77,11 +77,11 @@ impl World {
             }
         });
         self.outcome.counters.count(match part {
-            BitRotPart::Body => Counter::RotBody,
-            BitRotPart::Slot => Counter::RotSlot,
-            BitRotPart::Identity => Counter::RotIdentity,
-            BitRotPart::Snapshot => Counter::RotSnapshot,
-            BitRotPart::Segment => Counter::RotSegment,
+            BitRotPart::Body => Counter::BitRotInBody,
+            BitRotPart::Slot => Counter::BitRotInSlot,
+            BitRotPart::Identity => Counter::BitRotInIdentity,
+            BitRotPart::Snapshot => Counter::BitRotInSnapshot,
+            BitRotPart::Segment => Counter::BitRotInSegment,
         });
         true
     }
@@ -95,7 +95,7 @@ impl World {
         self.budget.mark_corrupted(id);
         self.ghost().on_disk_made_readable();
         self.outcome.counters.count(Counter::DisksMadeReadable);
-        self.describe(id, || FaultText {
+        self.trace_member_fault(id, || FaultText {
             label: "readable again",
             trace: "disk is readable again".into(),
             explanation: format!("The unreadable bytes of {id} are readable again."),
@@ -116,18 +116,18 @@ impl World {
         let (offset, length) = extent;
         let disk = &mut self.processes[usize::from(id.0)].disk;
         let mut bytes = disk.read_durable(file, offset, length as usize);
-        let random_bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);
+        let random_bits = |position: u64| choose.u64(Stream::BitRot, &[u64::from(id.0), offset, length, position]);
         match corruption {
             Corruption::Bit => flip_bit(&mut bytes, random_bits(0)),
             Corruption::Zero => bytes.fill(0),
-            Corruption::Whole => {
+            Corruption::RandomBytes => {
                 for (position, chunk) in bytes.chunks_mut(8).enumerate() {
                     // Never all zeros, because that is a separate kind of corruption.
                     let noise = (random_bits(position as u64 + 1) | 1).to_le_bytes();
                     chunk.copy_from_slice(&noise[..chunk.len()]);
                 }
             }
-            Corruption::Older => bytes = disk.read_earlier(file, offset, bytes.len()),
+            Corruption::OlderVersion => bytes = disk.read_earlier_version(file, offset, bytes.len()),
             Corruption::Misdirected if part == BitRotPart::Segment => {
                 let files = disk.files().expect("a simulated directory can be listed");
                 let (source_file, _) = files[random_bits(0) as usize % files.len()];
@@ -198,7 +198,7 @@ impl World {
             || matches!(process.deadline, Some((_, Timer::EndOfIteration)));
         let Some(node) = process.node.as_ref().filter(|node| !has_work_left && !node.lacks_snapshot()) else { return };
         let status = node.status();
-        if status.unknown == 0 && !status.log_incomplete && status.applied == status.commit_index {
+        if status.unreadable_entries == 0 && !status.log_incomplete && status.applied == status.commit_index {
             self.budget.record_repair(id);
         }
     }
@@ -206,8 +206,8 @@ impl World {
 
 /// The range of whole sectors that contains these bytes.
 fn align_to_sectors(offset: u64, length: u64) -> (u64, u64) {
-    let from = offset / SECTOR * SECTOR;
-    (from, (offset + length).next_multiple_of(SECTOR) - from)
+    let from = offset / SECTOR_BYTES * SECTOR_BYTES;
+    (from, (offset + length).next_multiple_of(SECTOR_BYTES) - from)
 }
 
 fn flip_bit(bytes: &mut [u8], bits: u64) {

@@ -1,6 +1,6 @@
 //! Formats the members' disks, empty or with the state of a backup.
 
-use super::{World, logins::SETUP};
+use super::{World, logins::AUTH_SETUP_REQUESTS};
 use crate::{
     choice::Stream, coverage::CoveragePoint, oracles::Kind, outcome::Counter, store_model::random_key,
     system_under_test::AnyService,
@@ -35,7 +35,7 @@ fn requests_before_backup() -> Vec<Bytes> {
 impl World {
     /// Formats the disk of every member of `configuration`, and sets the clock skew of every machine. The disks of
     /// spare machines stay empty.
-    pub(super) fn format(&mut self, configuration: &Configuration) {
+    pub(super) fn format_disks(&mut self, configuration: &Configuration) {
         let backup = self.scenario.cluster.restored.then(|| self.initial_backup(configuration));
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;
@@ -48,8 +48,8 @@ impl World {
                 process.disk.apply_now(action);
             }
             let skew = self.scenario.clocks.iter().find(|(node, _)| *node == id);
-            process.skew = skew.map_or(0, |(_, ppm)| i64::from(*ppm));
-            if process.skew != 0 {
+            process.clock_skew_ppm = skew.map_or(0, |(_, ppm)| i64::from(*ppm));
+            if process.clock_skew_ppm != 0 {
                 self.outcome.counters.count(Counter::ClocksSkewed);
             }
         }
@@ -65,10 +65,10 @@ impl World {
         } else {
             Vec::new()
         };
-        setup.extend(SETUP.iter().filter(|_| workload.users).map(|request| request.to_bytes()));
+        setup.extend(AUTH_SETUP_REQUESTS.iter().filter(|_| workload.users).map(|request| request.to_bytes()));
         let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
         setup.iter().for_each(|request| service.apply(&context, request, &mut Vec::new()));
-        let state = self.state_of(service, configuration);
+        let state = self.initial_state_with(service, configuration);
         let restored = state.clone().prepare_restore(RestoredLeases::Keep);
         if !setup.is_empty() {
             self.emit(Kind::Restored { index: restored.applied(), requests: &setup });
@@ -80,7 +80,7 @@ impl World {
     /// The time of day on the machine of a member. The clocks of different machines may be weeks apart, and each
     /// clock jumps at every restart. A restored cluster offsets its revisions by the time of day in microseconds. That
     /// offset is always 1 more than a multiple of `RESTORE_GAP`, so that the checker can remove it from a history.
-    pub(super) fn time_of_day(&self, id: NodeId) -> u64 {
+    pub(super) fn wall_clock_time(&self, id: NodeId) -> u64 {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
         let gap_count = self.choose.between(418_000, 419_000, Stream::DataDirectoryId, &rng_key);
         (gap_count * RESTORE_GAP + 1) * 1000
@@ -88,19 +88,19 @@ impl World {
 
     /// Tells the oracles the number from which revisions and session ids continue. This happens when the first member
     /// executes the entry that starts a restored cluster.
-    pub(super) fn observe_start(&mut self, origin: Origin) {
+    pub(super) fn observe_initial_state(&mut self, origin: Origin) {
         if let Origin::Started { index, first } = origin {
-            self.outcome.coverage.insert(CoveragePoint::RestoredStart);
+            self.outcome.coverage.insert(CoveragePoint::StartedFromBackup);
             self.ghost().record_restored_start(index, first);
         }
     }
 
     /// The state of a new cluster.
     pub fn initial_state(&self, configuration: &Configuration) -> Machine<AnyService> {
-        self.state_of(self.empty_service(), configuration)
+        self.initial_state_with(self.empty_service(), configuration)
     }
 
-    fn state_of(&self, mut service: AnyService, configuration: &Configuration) -> Machine<AnyService> {
+    fn initial_state_with(&self, mut service: AnyService, configuration: &Configuration) -> Machine<AnyService> {
         service.configure(configuration);
         Machine::new(service, configuration.session_ttl()).with_limits(self.scenario.cluster.options.limits)
     }

@@ -5,7 +5,7 @@
 //! lost, because TCP retransmits them: they wait while their link is cut or their receiver does not read. A new
 //! connection has a new outbox, and everything in the old one is lost.
 
-use super::{World, event_queue::Class, network::MessageKey, resources::message_bytes, scheduled::Scheduled};
+use super::{World, event_queue::SchedulingClass, network::MessageKey, resources::message_bytes, scheduled::Scheduled};
 use crate::oracles::Kind;
 use iosdb_core::{
     Input, NodeId, Options, Time,
@@ -79,7 +79,7 @@ impl World {
             return self.release_chunks((from, to));
         }
         if is_connected {
-            self.overflow((from.0, to.0), queued, buffer_bytes);
+            self.record_overflow((from.0, to.0), queued, buffer_bytes);
         }
         self.emit(Kind::LinkDisturbed { from, to, until: self.queue.now() });
     }
@@ -108,8 +108,8 @@ impl World {
 
     fn send_signal(&mut self, departs_at: Time, signal: BulkQueueSignal) {
         let (from, to) = signal.link();
-        let at = departs_at + self.network.notification_delay(from.0, to.0, departs_at.0);
-        self.queue.put(at, Class::Ready, Scheduled::BulkQueueSignal(signal));
+        let arrives_at = departs_at + self.network.notification_delay(from.0, to.0, departs_at.0);
+        self.queue.put(arrives_at, SchedulingClass::Ready, Scheduled::BulkQueueSignal(signal));
     }
 
     /// Handles the arrival of a chunk or an ack.
@@ -124,7 +124,7 @@ impl World {
         if is_cut || process.paused || !process.is_running() {
             let retry_at = now + self.scenario.cluster.options.heartbeat;
             self.emit(Kind::LinkDisturbed { from: signal.direction.0, to: signal.direction.1, until: retry_at });
-            self.queue.put(retry_at, Class::Ready, Scheduled::BulkQueueSignal(signal));
+            self.queue.put(retry_at, SchedulingClass::Ready, Scheduled::BulkQueueSignal(signal));
             return;
         }
         let is_transferring = match signal.kind {
@@ -143,7 +143,7 @@ impl World {
             }
         };
         if is_transferring {
-            self.emit(Kind::BulkMoved(id));
+            self.emit(Kind::BulkChunkTransferred(id));
             self.step_node(id, Input::Transferring { peer }, None);
         }
     }

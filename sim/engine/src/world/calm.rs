@@ -1,4 +1,4 @@
-//! The calm stretch: an optional last part of a run, after the cluster has healed. It injects one fault at a time, and
+//! The calm phase: an optional last part of a run, after the cluster has healed. It injects one fault at a time, and
 //! then has a fault-free period that is long enough for the oracles that check progress.
 //!
 //! In the safety phase, the next fault usually comes before the time bounds of the oracles `availability` and `wakeup`
@@ -14,7 +14,7 @@
 //! all work in the liveness phase. The other members remain faulty.
 
 use super::{
-    Phase, World, event_queue::Class, liveness::FINAL_OPERATIONS, process::Process, scheduled::Scheduled,
+    Phase, World, event_queue::SchedulingClass, liveness::FINAL_OPERATIONS, process::Process, scheduled::Scheduled,
     workload::WorldEvent,
 };
 use crate::{
@@ -35,9 +35,9 @@ const QUIET_TIMEOUTS_MAX: u64 = 24;
 /// During the time without faults, the clients together begin this many operations per election timeout.
 const OPERATIONS_PER_TIMEOUT: u64 = 2;
 
-/// The progress of the calm stretch.
+/// The progress of the calm phase.
 #[derive(Debug, Default)]
-pub struct Calm {
+pub struct CalmPhase {
     stage: Stage,
     stage_began_at: Time,
     /// The stable member that the simulator crashed after the cluster had healed, if that member has stayed down.
@@ -66,7 +66,7 @@ enum Stage {
     Over,
 }
 
-impl Calm {
+impl CalmPhase {
     pub fn is_running(&self) -> bool {
         !matches!(self.stage, Stage::NotBegun | Stage::Over)
     }
@@ -80,31 +80,31 @@ impl Calm {
 }
 
 impl World {
-    /// Begins the calm stretch, if the scenario has one that has not begun yet. Returns whether it began.
-    pub(super) fn begin_calm(&mut self) -> bool {
-        if !self.scenario.has_calm_stretch || self.liveness.calm.stage != Stage::NotBegun {
+    /// Begins the calm phase, if the scenario has one that has not begun yet. Returns whether it began.
+    pub(super) fn begin_calm_phase(&mut self) -> bool {
+        if !self.scenario.has_calm_phase || self.liveness.calm.stage != Stage::NotBegun {
             return false;
         }
         self.liveness.settles_at = None;
         self.liveness.catch_up_index = None;
-        self.notify(WorldEvent::CalmBegins);
+        self.notify_workloads(WorldEvent::BeforeCalmPhase);
         let is_member = |id: &NodeId| self.ghost.as_ref().is_some_and(|ghost| !ghost.is_removed(*id));
         if let Some(id) =
             self.liveness.calm.down_member.filter(|id| is_member(id) && self.are_all_running_members_stable())
         {
             self.budget.restore_stable_member(id);
-            self.start(id);
+            self.start_member(id);
         }
         self.prepare_failover(Some(LeaderFault::Crash));
         self.emit(Kind::WorkBegan(&self.progress()));
         (0..self.scenario.cluster.clients).for_each(|client_id| self.resume_client(client_id));
-        self.notify(WorldEvent::CalmBegan);
+        self.notify_workloads(WorldEvent::CalmPhaseBegan);
         true
     }
 
     fn enter_stage(&mut self, stage: Stage) {
-        let Liveness::Core { within, .. } = self.scenario.liveness else { return };
-        let longest_stage = if stage == Stage::Over { Nanos::ZERO } else { self.timeouts(QUIET_TIMEOUTS_MAX) };
+        let Liveness::StableMembers { within, .. } = self.scenario.liveness else { return };
+        let longest_stage = if stage == Stage::Over { Nanos::ZERO } else { self.election_timeouts(QUIET_TIMEOUTS_MAX) };
         self.liveness.calm.stage = stage;
         self.liveness.calm.stage_began_at = self.now();
         self.phase = Phase::Liveness(self.now() + longest_stage + within);
@@ -130,7 +130,7 @@ impl World {
     /// Returns the leader if the cluster can do without it: the other `voters` can elect a replacement, every client
     /// knows one of those voters, and only stable members are running.
     fn expendable_leader(&self, voters: NodeSet) -> Option<NodeId> {
-        let leader = self.resolve(Target::Leader, None)?;
+        let leader = self.resolve_target(Target::Leader, None)?;
         let others = voters.without(leader);
         let quorums = self.oracles.availability.latest_configuration().quorums();
         let can_be_replaced = quorums.has_phase1_quorum(others)
@@ -147,7 +147,11 @@ impl World {
             let Process { node, .. } = &self.processes[usize::from(id.0)];
             let node = node.as_ref().filter(|node| node.epoch() == self.last_epoch())?;
             let status = node.status();
-            if status.leader.is_none() || status.applied < index || status.log_incomplete || status.unknown > 0 {
+            if status.leader.is_none()
+                || status.applied < index
+                || status.log_incomplete
+                || status.unreadable_entries > 0
+            {
                 return None;
             }
             if node.votes() {
@@ -157,30 +161,30 @@ impl World {
         Some(voters)
     }
 
-    /// Takes the next step of the calm stretch, if one is due.
-    pub(super) fn advance_calm(&mut self, now: Time) {
+    /// Takes the next step of the calm phase, if one is due.
+    pub(super) fn advance_calm_phase(&mut self, now: Time) {
         let elapsed = now.since(self.liveness.calm.stage_began_at);
         match self.liveness.calm.stage {
             // Clients and links get one election timeout to settle.
-            Stage::CatchUp { fault, index } if elapsed >= self.timeouts(1) => {
+            Stage::CatchUp { fault, index } if elapsed >= self.election_timeouts(1) => {
                 match self.caught_up_voters(index).and_then(|voters| self.expendable_leader(voters)) {
                     Some(leader) => self.begin_failover(fault, leader),
-                    None if elapsed >= self.timeouts(CATCH_UP_TIMEOUTS_MAX) => self.prepare_failover(None),
+                    None if elapsed >= self.election_timeouts(CATCH_UP_TIMEOUTS_MAX) => self.prepare_failover(None),
                     None => {}
                 }
             }
             Stage::Failover { fault, old_leader, .. }
                 if self.clients.iter().all(|client| client.final_operations_left == 0) =>
             {
-                self.start(old_leader);
+                self.start_member(old_leader);
                 self.prepare_failover((fault == LeaderFault::Crash).then_some(LeaderFault::PowerLoss));
             }
             Stage::Quiet { .. } if self.is_quiet_time_over(now, elapsed) => {
                 self.enter_stage(Stage::Over);
-                self.notify(WorldEvent::WorkMustEnd);
+                self.notify_workloads(WorldEvent::WorkMustEnd);
             }
             Stage::Quiet { operations_begun }
-                if elapsed.times(OPERATIONS_PER_TIMEOUT) >= self.timeouts(operations_begun) =>
+                if elapsed.times(OPERATIONS_PER_TIMEOUT) >= self.election_timeouts(operations_begun) =>
             {
                 self.liveness.calm.stage = Stage::Quiet { operations_begun: operations_begun + 1 };
                 self.begin_quiet_operation(operations_begun);
@@ -191,8 +195,8 @@ impl World {
 
     fn is_quiet_time_over(&self, now: Time, elapsed: Nanos) -> bool {
         let bound = self.oracles.availability.election_bound(&self.scenario);
-        let longest = self.timeouts(QUIET_TIMEOUTS_MAX);
-        elapsed >= self.timeouts(QUIET_TIMEOUTS_MIN)
+        let longest = self.election_timeouts(QUIET_TIMEOUTS_MAX);
+        elapsed >= self.election_timeouts(QUIET_TIMEOUTS_MIN)
             && (bound > longest || elapsed >= longest || !self.oracles.availability.healthy_set(now - bound).is_empty())
     }
 
@@ -204,7 +208,7 @@ impl World {
         let Some(client) = client.filter(|client| client.pending.is_empty()) else { return };
         client.operations_generated += 1;
         let item = Scheduled::BeginOperation { client: client.id, number: client.operations_generated };
-        self.queue.put(self.queue.now(), Class::Ready, item);
+        self.queue.put(self.queue.now(), SchedulingClass::Ready, item);
     }
 
     fn begin_failover(&mut self, fault: LeaderFault, old_leader: NodeId) {
@@ -230,7 +234,7 @@ impl World {
 
     fn reach_milestone(&mut self, milestone: Milestone, next: Option<Milestone>) {
         let elapsed = self.now().since(self.liveness.calm.stage_began_at);
-        let timeout = self.timeouts(1);
+        let timeout = self.election_timeouts(1);
         if let Stage::Failover { fault, awaited, .. } = &mut self.liveness.calm.stage
             && *awaited == Some(milestone)
         {
@@ -251,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn calm_stretch_is_long_enough_for_the_availability_check() {
+    fn calm_phase_is_long_enough_for_the_availability_check() {
         let elections_checked = |lines| run_with(lines).checks.get(Oracle::Availability) > 0;
         assert!(!elections_checked("cluster nodes=2"));
         assert!(elections_checked("cluster nodes=2\ncalm"));

@@ -12,7 +12,7 @@ use crate::{
     store_model::Change,
 };
 use bytes::Bytes;
-use iosdb_checker::history::{self, CommandReply, LeftOut, StoreCommand};
+use iosdb_checker::history::{self, CommandReply, LeftOutChanges, StoreCommand};
 use iosdb_core::{Revision, client::ExecutionMode};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,26 +26,26 @@ pub struct ChangeLog {
     latest: Revision,
     /// The revisions that the clients' history omits. Most belong to *other workloads*: locks, the bank, random
     /// requests and etcd clients.
-    left_out: LeftOut,
-    /// Whether other workloads write the keys of the history: [`Scenario::has_outside_writes`].
-    pub has_outside_writes: bool,
-    /// Every attempt of the writes in the history. It is filled only if `has_outside_writes` is true.
+    omitted_revisions: LeftOutChanges,
+    /// Whether other workloads write the keys of the history: [`Scenario::has_unrecorded_writes`].
+    pub has_unrecorded_writes: bool,
+    /// Every attempt of the writes in the history. It is filled only if `has_unrecorded_writes` is true.
     pub attempts: BTreeSet<WriteKey>,
 }
 
 impl ChangeLog {
     pub fn new(scenario: &Scenario) -> Self {
-        Self { next: Revision(2), has_outside_writes: scenario.has_outside_writes(), ..Self::default() }
+        Self { next: Revision(2), has_unrecorded_writes: scenario.has_unrecorded_writes(), ..Self::default() }
     }
 
     /// Removes the effects of other workloads from an outcome, because the clients' history omits those workloads.
     pub fn without_other_workloads(&self, mut outcome: history::Outcome) -> history::Outcome {
-        self.left_out.remove_from(&mut outcome);
+        self.omitted_revisions.remove_from(&mut outcome);
         outcome
     }
 
     /// The revision of the last recorded change.
-    pub fn latest(&self) -> Revision {
+    pub fn latest_revision(&self) -> Revision {
         self.latest
     }
 }
@@ -66,8 +66,8 @@ impl World {
             Some(first) if self.change_log.next <= first => {
                 self.change_log.next = first.next();
                 for change in self.oracles.model.model.changes_in(Revision(0), first).to_vec() {
-                    self.emit(Kind::Changed(&change.event()));
-                    self.change_log.left_out.add_key(0, change.before.is_some(), !change.deleted);
+                    self.emit(Kind::StoreChanged(&change.event()));
+                    self.change_log.omitted_revisions.add_key(0, change.before.is_some(), !change.deleted);
                 }
             }
             _ => {}
@@ -79,19 +79,19 @@ impl World {
             let changes = self.oracles.model.model.changes_in(revision, revision.next()).to_vec();
             if changes.is_empty() {
                 // No change has this revision, because a request made the store skip the revision.
-                self.change_log.left_out.add(change_number, false, false);
+                self.change_log.omitted_revisions.add(change_number, false, false);
             }
             let is_in_history = changes.iter().any(|change| self.is_history_key(&change.after.key));
-            let leave_out = if is_in_history { LeftOut::add_key } else { LeftOut::add };
+            let leave_out = if is_in_history { LeftOutChanges::add_key } else { LeftOutChanges::add };
             // One request may change a key several times, and only its last change decides whether the key exists.
             let mut exists = BTreeMap::new();
             for change in &changes {
                 self.change_log.latest = revision;
-                self.emit(Kind::Changed(&change.event()));
+                self.emit(Kind::StoreChanged(&change.event()));
                 let key = &change.after.key;
                 if !self.is_history_key(key) {
                     let existed = exists.insert(key, !change.deleted).unwrap_or(change.before.is_some());
-                    leave_out(&mut self.change_log.left_out, change_number, existed, !change.deleted);
+                    leave_out(&mut self.change_log.omitted_revisions, change_number, existed, !change.deleted);
                 }
             }
             let cause = self
@@ -101,7 +101,7 @@ impl World {
                 .iter()
                 .find(|execution| execution.before < revision && execution.after == revision);
             let is_outside = cause.is_none_or(|execution| !self.change_log.attempts.contains(&execution.key));
-            if self.change_log.has_outside_writes && is_in_history && is_outside {
+            if self.change_log.has_unrecorded_writes && is_in_history && is_outside {
                 self.record_outside_write(revision, &changes);
             }
         }

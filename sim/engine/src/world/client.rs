@@ -23,7 +23,7 @@ pub use crate::oracles::view::{OperationRecord, Origin};
 pub struct SimClient {
     pub id: u8,
     /// The state machine of the current process.
-    pub machine: Client,
+    pub state_machine: Client,
     /// The number of the current process, from 1.
     pub incarnation: IncarnationNumber,
     /// Whether the process is paused.
@@ -31,7 +31,7 @@ pub struct SimClient {
     /// While the client is closing: the time by which it must have finished.
     pub close_deadline: Option<Time>,
     /// Scheduled events that are held back until the pause ends.
-    pub deferred: Vec<Scheduled>,
+    pub deferred_events: Vec<Scheduled>,
     /// The member at each endpoint.
     pub members: Vec<NodeId>,
     /// The connection state of each endpoint.
@@ -102,7 +102,7 @@ pub struct SimConnection {
 }
 
 /// Encodes an operation for the store.
-pub fn encode(operation: &Operation) -> Bytes {
+pub fn encode_operation(operation: &Operation) -> Bytes {
     encode_request(&to_history_commands(operation)).expect("a scenario's operations are within the store's limits")
 }
 
@@ -129,7 +129,7 @@ pub fn apply_range_limit(
     {
         return outcome;
     }
-    history.limit_pages(position, range_keys as u32);
+    history.limit_list_replies(position, range_keys as u32);
     match outcome {
         history::Outcome::Done { answers, .. }
             if answers == [history::CommandReply::Error(ExecutionError::TooLarge.to_string())] =>

@@ -8,11 +8,11 @@
 use super::{
     Phase, World,
     client::{
-        EndpointState, OperationRecord, Origin, SimClient, SimConnection, apply_range_limit, encode, history_outcome,
-        to_history_commands,
+        EndpointState, OperationRecord, Origin, SimClient, SimConnection, apply_range_limit, encode_operation,
+        history_outcome, to_history_commands,
     },
     driver::request_key,
-    event_queue::Class,
+    event_queue::SchedulingClass,
     limits::returns_credit,
     network::MessageKey,
     process::DEFERRED_MAX,
@@ -25,7 +25,7 @@ use super::{
 use crate::{
     choice::Stream,
     coverage::sometimes,
-    describe::cited,
+    describe::format_for_violation,
     oracle::Oracle,
     oracles::Kind,
     outcome::Counter,
@@ -53,10 +53,10 @@ const LOGGED_READS_PPM: u32 = 100_000;
 /// The retry interval for a connection attempt that gets no response.
 const CONNECT_RETRY_INTERVAL: Nanos = Nanos::secs(1);
 
-pub(super) use crate::oracles::view::OPERATOR;
+pub(super) use crate::oracles::view::OPERATOR_CONNECTION;
 
 /// The member that a client's latest connection attempt leads to; `None` if its packets are dropped.
-fn destination(
+fn attempt_destination(
     cluster: &Cluster,
     stable: NodeSet,
     client: &SimClient,
@@ -80,11 +80,11 @@ impl World {
             let (machine, members) = self.new_client(client_id, 1);
             self.clients.push(SimClient {
                 id: client_id,
-                machine,
+                state_machine: machine,
                 incarnation: 1,
                 paused: false,
                 close_deadline: None,
-                deferred: Vec::new(),
+                deferred_events: Vec::new(),
                 endpoints: vec![EndpointState::default(); members.len()],
                 members,
                 timer: None,
@@ -95,7 +95,7 @@ impl World {
                 outputs: Vec::new(),
                 actor: None,
             });
-            self.notify(WorldEvent::ClientStarted(client_id));
+            self.notify_workloads(WorldEvent::ClientStarted(client_id));
             for _ in 0..self.scenario.workload.in_flight {
                 self.schedule_next_operation(client_id);
             }
@@ -134,10 +134,10 @@ impl World {
             return;
         }
         client.operations_generated += 1;
-        let pause = self.scenario.workload.think(self.choose, client_id, client.operations_generated);
+        let pause = self.scenario.workload.think_time(self.choose, client_id, client.operations_generated);
         let item = Scheduled::BeginOperation { client: client_id, number: client.operations_generated };
-        let at = self.scenario.workload.end_of_pause(self.now(), pause);
-        self.queue.put(at, Class::Ready, item);
+        let due_at = self.scenario.workload.end_of_pause(self.now(), pause);
+        self.queue.put(due_at, SchedulingClass::Ready, item);
     }
 
     /// Processes an item that concerns a client or a connection.
@@ -152,9 +152,9 @@ impl World {
             }
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
                 let (client_end, member_end) = self.link_ends(connection);
-                self.network.arrived(member_end, client_end);
+                self.network.record_arrival(member_end, client_end);
                 let client = client_end - self.scenario.cluster.nodes;
-                self.notify(WorldEvent::ResponseArrives { client, connection });
+                self.notify_workloads(WorldEvent::ResponseArriving { client, connection });
                 self.deliver_to_client(client, item);
             }
             Scheduled::ConnectionBroken { connection } => {
@@ -181,7 +181,7 @@ impl World {
     fn on_client_message(&mut self, connection: ConnectionId, item: Scheduled) {
         let (client_end, member_end) = self.link_ends(connection);
         let (node, incarnation) = self.connections[connection.0 as usize].node;
-        self.network.arrived(client_end, member_end);
+        self.network.record_arrival(client_end, member_end);
         let process = &self.processes[usize::from(node.0)];
         if process.is_running() && process.incarnation == incarnation {
             if self.connections[connection.0 as usize].is_closed {
@@ -219,7 +219,7 @@ impl World {
             return;
         }
         if process.paused {
-            process.deferred.push(Scheduled::Backpressure { connection });
+            process.deferred_events.push(Scheduled::Backpressure { connection });
         } else {
             if !open && process.node.is_some() {
                 self.outcome.counters.count(Counter::ClientBackpressure);
@@ -236,7 +236,7 @@ impl World {
             if let Some(connection) = endpoint_state.connection
                 && self.choose.chance(500_000, Stream::Backpressure, &[connection.0])
             {
-                self.queue.put(now, Class::Ready, Scheduled::Backpressure { connection });
+                self.queue.put(now, SchedulingClass::Ready, Scheduled::Backpressure { connection });
             }
         }
     }
@@ -257,8 +257,8 @@ impl World {
             let is_current =
                 |endpoint_state: &EndpointState| endpoint_state.is_connecting && endpoint_state.attempt == attempt;
             if sim_client.incarnation == client.1 && sim_client.endpoints.get(endpoint).is_some_and(is_current) {
-                let at = self.now() + CONNECT_RETRY_INTERVAL;
-                self.queue.put(at, Class::Ready, Scheduled::Connect { client, endpoint, attempt, node });
+                let due_at = self.now() + CONNECT_RETRY_INTERVAL;
+                self.queue.put(due_at, SchedulingClass::Ready, Scheduled::Connect { client, endpoint, attempt, node });
             }
             return;
         }
@@ -274,8 +274,12 @@ impl World {
                 caller: None,
             });
         }
-        let at = self.now() + self.network.notification_delay(node.0, client_end, u64::from(attempt));
-        self.queue.put(at, Class::Ready, Scheduled::ConnectResult { client, endpoint, attempt, connection });
+        let due_at = self.now() + self.network.notification_delay(node.0, client_end, u64::from(attempt));
+        self.queue.put(
+            due_at,
+            SchedulingClass::Ready,
+            Scheduled::ConnectResult { client, endpoint, attempt, connection },
+        );
     }
 
     /// The numbers by which the network knows the two ends of a connection: first the client's, then the member's.
@@ -286,13 +290,13 @@ impl World {
 
     /// Marks the member's end of a connection as dead. The client is notified after `delay`.
     pub(super) fn break_connection(&mut self, connection: ConnectionId, delay: Nanos) {
-        if connection == OPERATOR {
+        if connection == OPERATOR_CONNECTION {
             return;
         }
         let state = &mut self.connections[connection.0 as usize];
         if !mem::replace(&mut state.is_broken, true) {
-            let at = self.now() + delay;
-            self.queue.put(at, Class::Ready, Scheduled::ConnectionBroken { connection });
+            let due_at = self.now() + delay;
+            self.queue.put(due_at, SchedulingClass::Ready, Scheduled::ConnectionBroken { connection });
         }
     }
 
@@ -316,13 +320,13 @@ impl World {
         }
         let client = &mut self.clients[usize::from(client_id)];
         if client.paused {
-            if client.deferred.len() < DEFERRED_MAX {
-                client.deferred.push(item);
+            if client.deferred_events.len() < DEFERRED_MAX {
+                client.deferred_events.push(item);
             }
             return;
         }
         let input = match item {
-            Scheduled::BeginOperation { client, number } => return self.begin_generated(client, number),
+            Scheduled::BeginOperation { client, number } => return self.begin_generated_operation(client, number),
             Scheduled::ClientTimer { .. } => ClientInput::Wake,
             Scheduled::Workload(step) => return step.run(self),
             Scheduled::Response { connection, response, .. } => match self.endpoint_of(connection) {
@@ -386,12 +390,12 @@ impl World {
         if self.is_traced() {
             self.trace_unrecorded_request(client_id, &input);
         }
-        self.clients[usize::from(client_id)].machine.step(now, input, &mut outputs);
+        self.clients[usize::from(client_id)].state_machine.step(now, input, &mut outputs);
         self.emit(Kind::ClientStepped { client: client_id, outputs: &outputs });
         self.fold_digest(outputs.len() as u64);
         let is_closed = outputs.contains(&ClientOutput::Closed);
         for output in outputs.drain(..) {
-            self.perform_for_client(client_id, output);
+            self.perform_client_output(client_id, output);
         }
         self.clients[usize::from(client_id)].outputs = outputs;
         self.continue_close(client_id, is_closed);
@@ -404,13 +408,13 @@ impl World {
             self.trace_unrecorded_outcome(client_id, operation, outcome);
         }
         match outcome {
-            Outcome::Done { .. } => self.outcome.counters.count(Counter::AllAnswered),
+            Outcome::Done { .. } => self.outcome.counters.count(Counter::AllReplied),
             Outcome::NotDone { .. } => self.outcome.counters.count(Counter::AllNotDone),
             Outcome::Unknown { .. } => {}
         }
     }
 
-    fn perform_for_client(&mut self, client_id: u8, output: ClientOutput) {
+    fn perform_client_output(&mut self, client_id: u8, output: ClientOutput) {
         if let ClientOutput::Complete { operation, outcome } = &output {
             self.count_outcome(client_id, *operation, outcome);
         }
@@ -425,7 +429,8 @@ impl World {
                 endpoint_state.is_connecting = true;
                 endpoint_state.connection = None;
                 let attempt = endpoint_state.attempt;
-                let Some(node) = destination(&self.scenario.cluster, self.budget.stable_members(), client, endpoint)
+                let Some(node) =
+                    attempt_destination(&self.scenario.cluster, self.budget.stable_members(), client, endpoint)
                 else {
                     return;
                 };
@@ -435,8 +440,12 @@ impl World {
                     node.0,
                     u64::from(attempt),
                 );
-                let at = self.now() + delay;
-                self.queue.put(at, Class::Ready, Scheduled::Connect { client, endpoint: endpoint.0, attempt, node });
+                let due_at = self.now() + delay;
+                self.queue.put(
+                    due_at,
+                    SchedulingClass::Ready,
+                    Scheduled::Connect { client, endpoint: endpoint.0, attempt, node },
+                );
             }
             ClientOutput::Disconnect { endpoint } => {
                 let endpoint_state = &mut client.endpoints[endpoint.0];
@@ -461,16 +470,16 @@ impl World {
                 client.endpoints.resize(length, EndpointState::default());
                 self.outcome.counters.count(Counter::AddressesLearned);
             }
-            ClientOutput::Complete { operation, outcome } => self.complete(client_id, operation, outcome),
+            ClientOutput::Complete { operation, outcome } => self.complete_operation(client_id, operation, outcome),
             ClientOutput::Events { watch, .. } => {
                 self.report_violation(
                     Oracle::Watch,
-                    format!("c{client_id} gets events of {}, which it never began", cited(&watch)),
+                    format!("c{client_id} gets events of {}, which it never began", format_for_violation(&watch)),
                 );
             }
             ClientOutput::Event(event) => {
                 if self.is_traced() {
-                    self.trace(TraceEvent::ClientEvent { client: client_id, node_event: event });
+                    self.trace(TraceEvent::ClientEvent { client: client_id, client_event: event });
                 }
                 self.count_client_event(&event);
             }
@@ -489,7 +498,9 @@ impl World {
             // Completed operations are searched too. Otherwise, an erroneous late retry would be mistaken for another
             // client's write.
             let mut records = self.records.iter().rev();
-            if self.change_log.has_outside_writes && records.any(|record| record.request.as_ptr() == payload.as_ptr()) {
+            if self.change_log.has_unrecorded_writes
+                && records.any(|record| record.request.as_ptr() == payload.as_ptr())
+            {
                 self.change_log.attempts.insert((*session, *sequence));
             }
         }
@@ -497,7 +508,11 @@ impl World {
         let Some(request) = self.round_trip(request) else { return };
         let key = request_key(&request);
         let text = if self.is_traced() { request.to_string() } else { String::new() };
-        self.send_on(connection, key, text, |message_id| Scheduled::Request { connection, message_id, request });
+        self.send_on_connection(connection, key, text, |message_id| Scheduled::Request {
+            connection,
+            message_id,
+            request,
+        });
     }
 
     /// Closes the client's end of a connection. The member is notified after it has received everything sent earlier.
@@ -505,11 +520,11 @@ impl World {
         let fields = MessageFields { kind: MessageKind::Request, view: None, index: None };
         let key = MessageKey { fields, number: u64::MAX - connection.0 };
         let text = if self.is_traced() { "HungUp".to_string() } else { String::new() };
-        self.send_on(connection, key, text, |message_id| Scheduled::ClientClosed { connection, message_id });
+        self.send_on_connection(connection, key, text, |message_id| Scheduled::ClientClosed { connection, message_id });
     }
 
     /// Sends an item on a connection. `text` describes it in the trace.
-    fn send_on(
+    fn send_on_connection(
         &mut self,
         connection: ConnectionId,
         key: MessageKey,
@@ -537,14 +552,14 @@ impl World {
         }
         // A stream never duplicates messages, so there is at most one arrival.
         if let Some(time) = arrivals.iter().next() {
-            self.queue.put(time, Class::Ready, item);
+            self.queue.put(time, SchedulingClass::Ready, item);
         } else if matches!(&item, Scheduled::Request { request, .. } if returns_credit(request)) {
             self.break_after_loss(connection);
         }
     }
 
     /// Makes a client begin the next operation of its generated workload, on the store or on another service.
-    fn begin_generated(&mut self, client_id: u8, number: u32) {
+    fn begin_generated_operation(&mut self, client_id: u8, number: u32) {
         if let Some(system) = self.system_under_test.clone() {
             return self.submit_request(&system, client_id, Origin::Workload);
         }
@@ -564,7 +579,7 @@ impl World {
         self.outcome.coverage.record_variant(&operation.mode);
         let commands = to_history_commands(&operation);
         commands.iter().for_each(|command| self.outcome.coverage.record_variant(command));
-        self.send_operation(client_id, (execution_mode, encode(&operation)), commands, origin, &operation);
+        self.send_operation(client_id, (execution_mode, encode_operation(&operation)), commands, origin, &operation);
     }
 
     /// Makes a client submit a request. The history records it as `commands`, and the trace as `text`.
@@ -617,7 +632,7 @@ impl World {
     }
 
     /// Records the outcome of a completed operation.
-    fn complete(&mut self, client_id: u8, operation: OperationId, outcome: Outcome) {
+    fn complete_operation(&mut self, client_id: u8, operation: OperationId, outcome: Outcome) {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];
         let records = &mut self.records;
@@ -628,20 +643,20 @@ impl World {
         let record = &mut records[position];
         self.outcome.counters.count(match &outcome {
             Outcome::Done { .. } => Counter::Replied,
-            Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Invalid(_) | Rejection::TooLarge { .. }) } => {
+            Outcome::NotDone { reason: WhyNotDone::Refused(Rejection::Invalid(_) | Rejection::TooLarge { .. }) } => {
                 Counter::Invalid
             }
             Outcome::NotDone { .. } => Counter::NotDone,
             Outcome::Unknown { .. } => Counter::OutcomeUnknown,
         });
-        if let Outcome::NotDone { why: WhyNotDone::QueueFull { .. } } = outcome {
+        if let Outcome::NotDone { reason: WhyNotDone::QueueFull { .. } } = outcome {
             self.outcome.coverage.record_limit("client_operations");
         }
         let is_done = matches!(outcome, Outcome::Done { .. });
         if let ExecutionMode::Read(mode) = record.execution_mode
             && is_done
         {
-            self.outcome.counters.count(Counter::ReadsAnswered);
+            self.outcome.counters.count(Counter::ReadsReplied);
             match mode {
                 ReadMode::Leader => {}
                 ReadMode::Participant => self.outcome.counters.count(Counter::ParticipantReads),
@@ -654,7 +669,7 @@ impl World {
         let number = record.number;
         let origin = record.origin;
         let mode = record.execution_mode;
-        sometimes!(self.outcome, NativeAnswered, is_done && origin == Origin::Workload);
+        sometimes!(self.outcome, NativeClientReplied, is_done && origin == Origin::Workload);
         let recorded = match &self.system_under_test {
             None => history_outcome(&self.history.operations()[position].request, &outcome),
             Some(system) => Some(system_history_outcome(system, mode, &outcome)),
@@ -678,27 +693,27 @@ impl World {
         // oracle `permissions` has already checked it.
         let is_denied = matches!(
             outcome,
-            Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(_)) }
-                | Outcome::Unknown { why: WhyUnknown::Refused(Rejection::Denied(_)) }
+            Outcome::NotDone { reason: WhyNotDone::Refused(Rejection::Denied(_)) }
+                | Outcome::Unknown { reason: WhyUnknown::Refused(Rejection::Denied(_)) }
         );
-        self.after_operation(client_id, number, origin, is_done || is_denied && self.is_tenant(client_id));
+        self.on_operation_completed(client_id, number, origin, is_done || is_denied && self.is_tenant(client_id));
     }
 
     /// Called when an operation has completed, with any outcome. Schedules the lines of the scenario's plan that wait
     /// for this operation. Also schedules the client's next operation.
-    pub fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
-        sometimes!(self.outcome, LoadAnswered, is_done && origin == Origin::Load);
+    pub fn on_operation_completed(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
+        sometimes!(self.outcome, LoadWriteReplied, is_done && origin == Origin::Load);
         let now = self.now();
         if self.script.is_active {
             self.on_recorded_operation_ended(client_id, number);
         }
         for line in self.plan.on_operation_end(client_id, number) {
-            self.queue.put(now, Class::Ready, Scheduled::Line { line, triggering_node: None });
+            self.queue.put(now, SchedulingClass::Ready, Scheduled::PlanLine { line, triggering_node: None });
         }
         match origin {
             Origin::Plan | Origin::Load | Origin::Probe | Origin::Outside(_) => {}
             Origin::Workload => self.schedule_next_operation(client_id),
-            Origin::Liveness => self.final_operation_ended(client_id, is_done),
+            Origin::Liveness => self.on_final_operation_ended(client_id, is_done),
         }
     }
 
@@ -709,17 +724,17 @@ impl World {
         let client = &mut self.clients[usize::from(client_id)];
         client.endpoints.resize(client.endpoints.len().max(members.len()), EndpointState::default());
         client.incarnation = incarnation;
-        client.machine = machine;
+        client.state_machine = machine;
         client.members = members;
         client.paused = false;
         client.close_deadline = None;
-        self.notify(WorldEvent::ClientStops(client_id));
+        self.notify_workloads(WorldEvent::ClientExiting(client_id));
         self.emit(Kind::ClientRestarted(client_id));
         let client = &mut self.clients[usize::from(client_id)];
-        client.deferred.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
-        let deferred_begins = mem::take(&mut client.deferred);
+        client.deferred_events.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
+        let deferred_begins = mem::take(&mut client.deferred_events);
         let pending = mem::take(&mut client.pending);
-        self.notify(WorldEvent::ClientRestarted(client_id));
+        self.notify_workloads(WorldEvent::ClientRestarted(client_id));
         self.disconnect_client(client_id, false);
         for position in pending {
             let OperationRecord { number, origin, .. } = self.records[position];
@@ -727,15 +742,15 @@ impl World {
             if self.is_traced() {
                 let outcome = history::Outcome::Unknown;
                 let reason = Some("the client crashed".to_string());
-                self.trace(TraceEvent::OperationEnded { client: client_id, number, outcome, why: reason });
+                self.trace(TraceEvent::OperationEnded { client: client_id, number, outcome, reason });
             }
             self.emit(Kind::WaitEnded { position, is_done: false });
-            self.after_operation(client_id, number, origin, false);
+            self.on_operation_completed(client_id, number, origin, false);
         }
-        self.notify(WorldEvent::ClientStarted(client_id));
+        self.notify_workloads(WorldEvent::ClientStarted(client_id));
         let now = self.now();
         for item in deferred_begins {
-            self.queue.put(now, Class::Ready, item);
+            self.queue.put(now, SchedulingClass::Ready, item);
         }
         self.schedule_client_timer(client_id);
     }
@@ -743,7 +758,7 @@ impl World {
     /// Breaks all connections of a client, including those being opened. `notify` says whether to tell the client,
     /// and is false if the client's process is dead.
     pub fn disconnect_client(&mut self, client_id: u8, notify: bool) {
-        self.notify(WorldEvent::ClientDisconnected(client_id));
+        self.notify_workloads(WorldEvent::ClientDisconnected(client_id));
         for endpoint in 0..self.clients[usize::from(client_id)].endpoints.len() {
             let endpoint_state = &mut self.clients[usize::from(client_id)].endpoints[endpoint];
             let was_open = endpoint_state.is_connecting || endpoint_state.connection.is_some();
@@ -760,14 +775,14 @@ impl World {
     /// Schedules a timer for a client's next deadline.
     pub(super) fn schedule_client_timer(&mut self, client_id: u8) {
         let client = &mut self.clients[usize::from(client_id)];
-        let Some(at) = client.machine.deadline() else { return };
+        let Some(due_at) = client.state_machine.deadline() else { return };
         match client.timer {
-            Some((_, earlier)) if earlier <= at => return,
+            Some((_, earlier)) if earlier <= due_at => return,
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }
         let item = Scheduled::ClientTimer { client: (client_id, client.incarnation) };
-        client.timer = Some((self.queue.put(at, Class::Ready, item), at));
+        client.timer = Some((self.queue.put(due_at, SchedulingClass::Ready, item), due_at));
     }
 
     /// Called when a client's timer fires. Returns true if the timer must be ignored, because the client's deadline is
@@ -776,7 +791,7 @@ impl World {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];
         client.timer = None;
-        let is_due = client.machine.deadline().is_some_and(|at| at <= now);
+        let is_due = client.state_machine.deadline().is_some_and(|due_at| due_at <= now);
         if !is_due && !client.paused {
             self.schedule_client_timer(client_id);
         }
@@ -793,7 +808,13 @@ impl World {
 
     /// Begins an operation that the history does not record, and returns its number. The scenario's line `line` waits
     /// for the operation.
-    pub fn begin_unrecorded(&mut self, line: usize, client: u8, text: &dyn ToString, needs_quorum: bool) -> u32 {
+    pub fn begin_unrecorded_operation(
+        &mut self,
+        line: usize,
+        client: u8,
+        text: &dyn ToString,
+        needs_quorum: bool,
+    ) -> u32 {
         self.await_operation(Some(line), client);
         self.clients[usize::from(client)].operations_begun += 1;
         let number = self.clients[usize::from(client)].operations_begun;
@@ -802,16 +823,16 @@ impl World {
         number
     }
 
-    /// Completes an operation of [`Self::begin_unrecorded`]. `description` is the reply as text, or the reason why
-    /// there is no reply.
-    pub fn end_unrecorded(&mut self, client: u8, number: u32, observed: &Observed, description: String) {
+    /// Completes an operation of [`Self::begin_unrecorded_operation`]. `description` is the reply as text, or the
+    /// reason why there is no reply.
+    pub fn end_unrecorded_operation(&mut self, client: u8, number: u32, observed: &Observed, description: String) {
         let outcome = match observed.result {
             Expected::NotDone => history::Outcome::NotDone,
             Expected::Unknown => history::Outcome::Unknown,
             _ => history::Outcome::Done { revision: None, answers: Vec::new() },
         };
-        self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(description) });
+        self.trace(TraceEvent::OperationEnded { client, number, outcome, reason: Some(description) });
         self.script.on_operation_ended(client, number, observed);
-        self.after_operation(client, number, Origin::Plan, observed.is_ok);
+        self.on_operation_completed(client, number, Origin::Plan, observed.is_ok);
     }
 }

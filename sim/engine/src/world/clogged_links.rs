@@ -1,6 +1,6 @@
 //! Holds back messages on clogged links. A clogged link delays its messages until the clog ends, and loses none.
 
-use super::{World, event_queue::Class, scheduled::Scheduled};
+use super::{World, event_queue::SchedulingClass, scheduled::Scheduled};
 use crate::{oracles::Kind, outcome::Counter};
 
 impl World {
@@ -30,10 +30,10 @@ impl World {
     /// the number of held items.
     pub(super) fn hold_on_link(&mut self, item: Scheduled) {
         let link = self.link_of(&item).expect("a stuck message belongs to a link");
-        self.outcome.counters.count(Counter::MessagesStuck);
+        self.outcome.counters.count(Counter::MessagesClogged);
         self.disturb_receiver(&item);
         if self.is_traced() {
-            self.trace_wait(&item);
+            self.trace_held_by_clog(&item);
         }
         self.transit.clogged_items.push((link, item));
     }
@@ -56,7 +56,7 @@ impl World {
                 self.transit.clogged_items.push((link, item));
             } else {
                 self.disturb_receiver(&item);
-                self.queue.put(now, Class::Released, item);
+                self.queue.put(now, SchedulingClass::Released, item);
             }
         }
     }

@@ -24,15 +24,17 @@ impl World {
                 sometimes!(self.outcome, HoleFilled, *digest == Batch::noop().digest());
             }
             NodeEvent::Repaired { .. } => {
-                sometimes!(self.outcome, LeaderRepaired, self.processes[usize::from(id.0)].leading.is_some());
+                sometimes!(self.outcome, LeaderRepaired, self.processes[usize::from(id.0)].led_view.is_some());
             }
-            NodeEvent::Opened { unknown, loss, .. } => sometimes!(self.outcome, RottenAndLost, *unknown > 0 && *loss),
-            NodeEvent::SteppedDown { why: reason, .. } => self.outcome.coverage.record_variant(reason),
-            NodeEvent::Committed { index, how: cause, .. } => {
+            NodeEvent::Opened { unknown, loss, .. } => {
+                sometimes!(self.outcome, CorruptAndIncompleteLog, *unknown > 0 && *loss)
+            }
+            NodeEvent::SteppedDown { reason, .. } => self.outcome.coverage.record_variant(reason),
+            NodeEvent::Committed { index, learned: cause, .. } => {
                 self.outcome.coverage.record_variant(cause);
                 // If everything before this index is executed but the index itself is not, the node has deferred
                 // executing it.
-                sometimes!(self.outcome, ExecutesLater, self.applied(id).next() == *index);
+                sometimes!(self.outcome, ExecutionDeferred, self.applied(id).next() == *index);
             }
             NodeEvent::Ignored(reason) => self.outcome.coverage.record_variant(reason),
             NodeEvent::LimitReached(limit) => self.on_limit_reached(*limit),
@@ -48,7 +50,7 @@ impl World {
                 );
                 let mut statuses = self.processes.iter().filter_map(|process| Some(process.node.as_ref()?.status()));
                 let is_repairing =
-                    |status: Status| status.log_incomplete || status.unknown > 0 || has_lost_state(&status);
+                    |status: Status| status.log_incomplete || status.unreadable_entries > 0 || has_lost_state(&status);
                 sometimes!(self.outcome, ChangeDuringRepair, statuses.any(is_repairing));
             }
             _ => {}
@@ -57,7 +59,7 @@ impl World {
 
     /// Called when a member becomes the leader.
     fn cover_new_leader(&mut self, id: NodeId, last_recovered: Index) {
-        let is_rival = |other: &Process| other.id != id && other.is_running() && other.leading.is_some();
+        let is_rival = |other: &Process| other.id != id && other.is_running() && other.led_view.is_some();
         sometimes!(self.outcome, TwoLeaders, self.processes.iter().any(is_rival));
         let applied = self.applied(id);
         sometimes!(self.outcome, LeaderBehind, applied < self.ghost().chosen_prefix());
@@ -85,7 +87,7 @@ impl World {
 
     /// Called just before a member is asked to hand over its leadership.
     pub(super) fn cover_transfer_command(&mut self, id: NodeId, to: Option<NodeId>) {
-        let Process { leading: Some(_), node: Some(node), .. } = &self.processes[usize::from(id.0)] else { return };
+        let Process { led_view: Some(_), node: Some(node), .. } = &self.processes[usize::from(id.0)] else { return };
         let status = node.status();
         let can_accept = |other: &&Process| {
             let is_connected = !self.network.is_blocked(id.0, other.id.0) && !self.network.is_blocked(other.id.0, id.0);
@@ -93,7 +95,7 @@ impl World {
         };
         let acceptors: NodeSet = self.processes.iter().filter(can_accept).map(|process| process.id).collect();
         let configuration = node.configuration();
-        let is_stuck = status.last > status.commit_index && !configuration.quorums().has_phase2_quorum(acceptors);
+        let is_stuck = status.last_index > status.commit_index && !configuration.quorums().has_phase2_quorum(acceptors);
         sometimes!(self.outcome, TransferWithoutQuorum, is_stuck);
         let epoch = node.epoch();
         let successor = to.and_then(|to| self.processes[usize::from(to.0)].node.as_ref());
@@ -117,8 +119,8 @@ impl World {
     /// Called just before a process dies.
     pub(super) fn cover_death(&mut self, id: NodeId) {
         let is_leader_behind =
-            self.processes[usize::from(id.0)].leading.is_some() && self.applied(id) < self.ghost().chosen_prefix();
-        sometimes!(self.outcome, LeaderDiesEarly, is_leader_behind);
+            self.processes[usize::from(id.0)].led_view.is_some() && self.applied(id) < self.ghost().chosen_prefix();
+        sometimes!(self.outcome, LeaderDiesBeforeExecuting, is_leader_behind);
         for (op, action) in self.processes[usize::from(id.0)].disk.in_flight() {
             let point = match (action, action.file()) {
                 (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => {
@@ -137,21 +139,21 @@ impl World {
             self.outcome.coverage.insert(point);
         }
         let others_run = self.processes.iter().any(|process| process.id != id && process.is_running());
-        sometimes!(self.outcome, NobodyRuns, !others_run && self.processes.len() > 1);
+        sometimes!(self.outcome, AllMembersDown, !others_run && self.processes.len() > 1);
     }
 
     /// Called just before a paused node resumes.
     pub(super) fn cover_resume(&mut self, id: NodeId) {
-        let view = self.processes[usize::from(id.0)].leading;
-        let leads_higher_view = |other: &Process| other.is_running() && other.leading > view;
-        sometimes!(self.outcome, DeposedLeaderWakes, view.is_some() && self.processes.iter().any(leads_higher_view));
+        let view = self.processes[usize::from(id.0)].led_view;
+        let leads_higher_view = |other: &Process| other.is_running() && other.led_view > view;
+        sometimes!(self.outcome, DeposedLeaderResumes, view.is_some() && self.processes.iter().any(leads_higher_view));
     }
 
     /// Called just before the liveness phase begins, which ends all faults of the *stable members*.
     pub(super) fn cover_healing(&mut self) {
         let stable = self.budget.stable_members();
         let is_unstable_leader =
-            |process: &Process| process.is_running() && process.leading.is_some() && !stable.contains(process.id);
+            |process: &Process| process.is_running() && process.led_view.is_some() && !stable.contains(process.id);
         sometimes!(self.outcome, LeaderNotStableMember, self.processes.iter().any(is_unstable_leader));
     }
 
@@ -169,7 +171,7 @@ impl World {
         let coverage = &mut self.outcome.coverage;
         coverage.record_variant(message);
         match message {
-            PeerMessage::Refused { why: reason, .. } => coverage.record_variant(reason),
+            PeerMessage::Refused { reason, .. } => coverage.record_variant(reason),
             PeerMessage::Forwarded { outcome, .. } => coverage.record_variant(outcome),
             _ => {}
         }
@@ -180,7 +182,7 @@ impl World {
         self.outcome.coverage.record_variant(response);
         if let ClientResponse::Rejected { rejection, .. } = response {
             self.outcome.coverage.record_variant(rejection);
-            sometimes!(self.outcome, RefusedNoLeader, matches!(rejection, Rejection::NotLeader { leader: None }));
+            sometimes!(self.outcome, RejectedWithoutLeader, matches!(rejection, Rejection::NotLeader { leader: None }));
         }
     }
 }

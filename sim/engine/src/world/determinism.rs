@@ -16,19 +16,19 @@ impl World {
             World { system_under_test: self.system_under_test.clone(), ..World::new(self.registry().clone()) };
         let first = world.run(scenario);
         let second = world.run(scenario);
-        let violation = compare(&first, &second, &mut || world.lines(scenario))?;
+        let violation = compare_runs(&first, &second, &mut || world.trace_lines(scenario))?;
         self.trace(TraceEvent::Violated(violation.clone()));
         Some(violation)
     }
 
     /// Runs the scenario, and returns its trace as lines of text.
-    pub(crate) fn lines(&mut self, scenario: &Scenario) -> Vec<String> {
-        self.listen(scenario, Vec::new(), |lines, time, event| lines.push(format!("{time} {event}"))).0
+    pub(crate) fn trace_lines(&mut self, scenario: &Scenario) -> Vec<String> {
+        self.run_with_listener(scenario, Vec::new(), |lines, time, event| lines.push(format!("{time} {event}"))).0
     }
 }
 
 /// Compares the outcomes of two runs of one scenario. `trace` runs it again.
-pub fn compare(first: &Outcome, second: &Outcome, trace: &mut dyn FnMut() -> Vec<String>) -> Option<Violation> {
+pub fn compare_runs(first: &Outcome, second: &Outcome, trace: &mut dyn FnMut() -> Vec<String>) -> Option<Violation> {
     if first == second {
         return None;
     }
@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(compared("a b c", "a x c"), "event 2 is \"b\" in one trace and \"x\" in another");
         assert_eq!(compared("a b", "a"), "event 2 is \"b\" in one trace and nothing more in another");
         let scenario = Scenario { run: iosdb_core::Nanos::millis(300), ..Scenario::default() };
-        let mut trace = || World::default().lines(&scenario);
+        let mut trace = || World::default().trace_lines(&scenario);
         assert!(trace().len() > 10 && first_difference(&mut trace).contains("equal"));
     }
 }

@@ -7,9 +7,9 @@
 
 use super::{
     TriggerPoint, World,
-    client_driver::OPERATOR,
+    client_driver::OPERATOR_CONNECTION,
     disk::UnsyncedWrite,
-    event_queue::Class,
+    event_queue::SchedulingClass,
     limits::is_fragment,
     network::{Arrivals, MessageKey},
     plan::ProtocolEvent,
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     choice::Stream,
-    oracles::{Kind, health::Injected, view::is_gateway},
+    oracles::{Kind, health::InjectedFaults, view::is_gateway},
     outcome::Counter,
     scenario::{Delivery, EventKind, MessageKind, Override, SyncEffect, event::MessageFields},
 };
@@ -53,12 +53,12 @@ impl World {
         }
         match item {
             Scheduled::Deliver { from, to, .. } => {
-                self.network.arrived(from.0, to.0);
+                self.network.record_arrival(from.0, to.0);
                 self.enqueue_for_cpu(from.0, to, item);
             }
             Scheduled::BulkQueueSignal(signal) => self.on_bulk_queue_signal(signal),
-            Scheduled::Processed { node } => self.finish_processing(node.0),
-            Scheduled::Link { node, .. } => self.deliver_to_member(node.0, item),
+            Scheduled::CpuDone { node } => self.finish_processing(node.0),
+            Scheduled::LinkChanged { node, .. } => self.deliver_to_member(node.0, item),
             Scheduled::EndOfIteration { node } | Scheduled::Timer { node } => {
                 if self.is_traced() {
                     self.trace(TraceEvent::Woken {
@@ -70,12 +70,12 @@ impl World {
             }
             Scheduled::DiskDone { node, op } => match self.processes[usize::from(node.0.0)].finish_device_read(op) {
                 Some(result) => self.deliver_to_member(node.0, Scheduled::DiskReported { node, op, result }),
-                None => self.disk_done(node, op),
+                None => self.on_disk_done(node, op),
             },
             Scheduled::DiskReported { node, .. } | Scheduled::DiskBlocked { node, .. } => {
                 self.deliver_to_member(node.0, item)
             }
-            Scheduled::Line { line, triggering_node } => self.run_plan_line(line, triggering_node),
+            Scheduled::PlanLine { line, triggering_node } => self.run_plan_line(line, triggering_node),
             Scheduled::Fleet { .. } => unreachable!("a fleet has its own loop"),
             Scheduled::CloneHello { node } => self.send_clone_hello(node),
             Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
@@ -107,8 +107,8 @@ impl World {
             Scheduled::DiskDone { node, .. }
             | Scheduled::DiskReported { node, .. }
             | Scheduled::DiskBlocked { node, .. }
-            | Scheduled::Processed { node } => !is_current(self, *node),
-            Scheduled::Link { node, peer, up } => !is_current(self, *node) || (*up && !is_current(self, *peer)),
+            | Scheduled::CpuDone { node } => !is_current(self, *node),
+            Scheduled::LinkChanged { node, peer, up } => !is_current(self, *node) || (*up && !is_current(self, *peer)),
             Scheduled::EndOfIteration { node } => {
                 let process = &mut self.processes[usize::from(node.0)];
                 process.end_of_iteration = None;
@@ -130,9 +130,9 @@ impl World {
         if process.paused {
             return true;
         }
-        let is_early = timer == Timer::EndOfIteration || process.clock.when(now, deadline) > now;
+        let is_early = timer == Timer::EndOfIteration || process.clock.simulated_time_of(now, deadline) > now;
         if is_early {
-            self.schedule(node);
+            self.schedule_node_timer(node);
         }
         is_early
     }
@@ -150,12 +150,12 @@ impl World {
             return;
         }
         if process.paused {
-            if process.deferred.len() < DEFERRED_MAX {
-                process.deferred.push(item);
+            if process.deferred_events.len() < DEFERRED_MAX {
+                process.deferred_events.push(item);
             }
             return;
         }
-        if let Scheduled::Link { node, peer, up } = item {
+        if let Scheduled::LinkChanged { node, peer, up } = item {
             return self.report_link(node.0, peer, up);
         }
         let received = match &item {
@@ -167,7 +167,7 @@ impl World {
                 let connection = *connection;
                 self.outcome.coverage.record_request(request);
                 self.ghost().on_request(to, connection, request);
-                self.emit(Kind::Requested { id: to, connection, request });
+                self.emit(Kind::RequestReceived { id: to, connection, request });
                 Some((request_key(request).fields, None))
             }
             Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
@@ -178,7 +178,7 @@ impl World {
         };
         let Some(input) = item.into_input() else { return };
         match received {
-            Some((fields, from)) => self.receive(to, fields, from, input),
+            Some((fields, from)) => self.receive_message(to, fields, from, input),
             None => self.step_node(to, input, None),
         }
     }
@@ -199,13 +199,13 @@ impl World {
     }
 
     /// Runs the plan lines that the arrival of a message triggers, and then delivers the message.
-    fn receive(&mut self, to: NodeId, fields: MessageFields, peer: Option<NodeId>, input: Input) {
+    fn receive_message(&mut self, to: NodeId, fields: MessageFields, peer: Option<NodeId>, input: Input) {
         let MessageFields { kind, view, index } = fields;
         if let (MessageKind::Accept | MessageKind::Accepted, Some(view), Some(index)) = (kind, view, index) {
             self.cover_late_message(to, view, index);
         }
         let event = ProtocolEvent { kind: EventKind::Receives(kind), node: to, view, index, peer };
-        if self.trigger(&event, true) {
+        if self.trigger_before(&event) {
             self.step_node(to, input, Some(event));
         }
     }
@@ -221,7 +221,7 @@ impl World {
         *current = up.then_some(incarnation);
         self.reset_bulk_queue(node, peer);
         if self.is_traced() {
-            self.trace(TraceEvent::Link { node, peer, up });
+            self.trace(TraceEvent::LinkChanged { node, peer, up });
         }
         if up && previous_incarnation.is_some() {
             self.step_node(node, Input::Link { peer, up: false }, None);
@@ -234,10 +234,10 @@ impl World {
     pub fn step_node(&mut self, id: NodeId, mut input: Input, input_event: Option<ProtocolEvent>) {
         self.set_caller(&mut input);
         if matches!(input, Input::Wake) {
-            self.expect_replacements(id);
+            self.allow_automatic_replacements(id);
         }
         let now = self.now();
-        let time_of_day = self.scenario.cluster.restored.then(|| self.time_of_day(id));
+        let wall_clock_time = self.scenario.cluster.restored.then(|| self.wall_clock_time(id));
         let wall_clock = self.scenario.cluster.wall_clocks.then(|| self.wall_clock(id));
         let process = &mut self.processes[usize::from(id.0)];
         if !process.is_running() {
@@ -252,8 +252,8 @@ impl World {
         // Without `wall_clocks`, the time of day in a restored cluster is constant, and the outputs of this input are
         // discarded so that members do not compare their clocks.
         let unix_ns = match node.origin() {
-            Origin::Empty => wall_clock.or(time_of_day),
-            Origin::Waiting { .. } => time_of_day,
+            Origin::Empty => wall_clock.or(wall_clock_time),
+            Origin::Waiting { .. } => wall_clock_time,
             Origin::Started { first, .. } => wall_clock.or(Some(first * 1000)),
         };
         if let Some(unix_ns) = unix_ns {
@@ -263,21 +263,21 @@ impl World {
         node.step(local_time, input, &mut outputs);
         let origin = node.origin();
         self.fold_digest(outputs.len() as u64);
-        self.observe_start(origin);
+        self.observe_initial_state(origin);
         self.emit(Kind::Stepped { id, local_time, unix_ns, outputs: &outputs });
         self.ghost().on_outputs(now, id, &outputs);
         self.record_changes();
         if self.tracer.recorder.is_some() {
             self.add_step_to_timeline(id);
         }
-        let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
+        let mut is_alive = input_event.is_none_or(|event| self.trigger_after(&event));
         let mut outputs_left = outputs.len();
         for output in outputs.drain(..) {
             if !is_alive {
                 break;
             }
             outputs_left -= 1;
-            is_alive = self.perform(id, incarnation, output) && self.is_alive(id, incarnation);
+            is_alive = self.perform_node_output(id, incarnation, output) && self.is_alive(id, incarnation);
         }
         if outputs_left > 0 {
             self.outcome.counters.count(Counter::CrashesMidStep);
@@ -288,7 +288,7 @@ impl World {
         outputs.clear();
         self.processes[usize::from(id.0)].outputs = outputs;
         if self.is_alive(id, incarnation) {
-            self.schedule(id);
+            self.schedule_node_timer(id);
         }
     }
 
@@ -297,19 +297,24 @@ impl World {
         process.is_running() && process.incarnation == incarnation
     }
 
-    /// Triggers the plan lines that wait for this event. `before` says whether the event is about to happen or has just
-    /// happened. Returns whether the node is still running afterwards.
+    /// Triggers the plan lines that act just before this event. Returns whether the node is still running afterwards.
     ///
     /// This function is inlined because it usually tests only one bit, and then `event` need not even be constructed.
     #[inline(always)]
-    pub(super) fn trigger(&mut self, event: &ProtocolEvent, before: bool) -> bool {
-        !self.plan.wants(event.kind, before) || self.trigger_lines(event, before)
+    pub(super) fn trigger_before(&mut self, event: &ProtocolEvent) -> bool {
+        !self.plan.wants_event(event.kind, true) || self.run_triggered_lines(event, true)
     }
 
-    /// Runs the triggered plan lines. This is a separate function because it is rarely needed, and `trigger` is inlined
-    /// in many places.
+    /// Like [`Self::trigger_before`], but for the plan lines that act just after the event.
+    #[inline(always)]
+    pub(super) fn trigger_after(&mut self, event: &ProtocolEvent) -> bool {
+        !self.plan.wants_event(event.kind, false) || self.run_triggered_lines(event, false)
+    }
+
+    /// Runs the triggered plan lines. This is a separate function because it is rarely needed, and its callers are
+    /// inlined in many places.
     #[cold]
-    fn trigger_lines(&mut self, event: &ProtocolEvent, before: bool) -> bool {
+    fn run_triggered_lines(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         let time = self.now();
         if before && let Some(trigger_points) = &mut self.trigger_points {
             let number = trigger_points.len();
@@ -317,22 +322,26 @@ impl World {
         }
         let process = &self.processes[usize::from(event.node.0)];
         let incarnation = process.incarnation;
-        for (line, trigger) in self.plan.trigger(event, process.leading.is_some(), before) {
+        for (line, trigger) in self.plan.trigger(event, process.led_view.is_some(), before) {
             if trigger.delay == Nanos::ZERO {
                 self.run_plan_line(line, Some(event.node));
             } else {
-                let at = self.now() + trigger.delay;
-                self.queue.put(at, Class::Ready, Scheduled::Line { line, triggering_node: Some(event.node) });
+                let due_at = self.now() + trigger.delay;
+                self.queue.put(
+                    due_at,
+                    SchedulingClass::Ready,
+                    Scheduled::PlanLine { line, triggering_node: Some(event.node) },
+                );
             }
         }
         self.is_alive(event.node, incarnation)
     }
 
     /// Performs one output. Returns false if the node has stopped.
-    pub(super) fn perform(&mut self, id: NodeId, incarnation: IncarnationNumber, output: Output) -> bool {
+    pub(super) fn perform_node_output(&mut self, id: NodeId, incarnation: IncarnationNumber, output: Output) -> bool {
         let event_of = |kind| ProtocolEvent { kind, node: id, view: None, index: None, peer: None };
         let is_send = matches!(output, Output::Send { .. });
-        if !is_send && !self.trigger(&event_of(EventKind::Outputs), true) {
+        if !is_send && !self.trigger_before(&event_of(EventKind::Outputs)) {
             return false;
         }
         let is_alive = match output {
@@ -348,25 +357,25 @@ impl World {
                 }
                 return self.broadcast(id, to.iter(), message);
             }
-            Output::Reply { connection, response } => self.reply(id, incarnation, connection, response),
-            Output::Close { connection, why: CloseReason::Stopping } if is_gateway(connection) => {
-                self.notify(WorldEvent::GatewayConnectionClosed { id, connection });
+            Output::Reply { connection, response } => self.send_reply(id, incarnation, connection, response),
+            Output::Close { connection, reason: CloseReason::Stopping } if is_gateway(connection) => {
+                self.notify_workloads(WorldEvent::GatewayConnectionClosed { id, connection });
                 true
             }
-            Output::Close { connection, why: CloseReason::Stopping } => {
+            Output::Close { connection, reason: CloseReason::Stopping } => {
                 self.break_connection(connection, Nanos::ZERO);
                 true
             }
             Output::Disk { op, action } => {
                 let write_event = event_of(EventKind::Writes);
-                self.trigger(&write_event, true) && {
-                    self.submit(id, incarnation, op, action);
-                    self.trigger(&write_event, false)
+                self.trigger_before(&write_event) && {
+                    self.submit_disk_operation(id, incarnation, op, action);
+                    self.trigger_after(&write_event)
                 }
             }
-            Output::Event(node_event) => self.emit_event(id, &node_event),
+            Output::Event(node_event) => self.handle_node_event(id, &node_event),
             Output::Fence(fault) => {
-                self.fence(id, &fault);
+                self.on_node_fenced(id, &fault);
                 false
             }
             Output::Newcomer { peer, start, rejection } => {
@@ -378,7 +387,7 @@ impl World {
                 false
             }
         };
-        is_alive && self.trigger(&event_of(EventKind::Outputs), false)
+        is_alive && self.trigger_after(&event_of(EventKind::Outputs))
     }
 
     /// Sends a message to each receiver. A crash may occur between any two sends.
@@ -394,13 +403,13 @@ impl World {
         while let Some(peer) = next {
             next = to.next();
             let send_event = ProtocolEvent { kind: EventKind::Sends(kind), node: id, view, index, peer: Some(peer) };
-            if !self.trigger(&output_event, true) || !self.trigger(&send_event, true) {
+            if !self.trigger_before(&output_event) || !self.trigger_before(&send_event) {
                 return false;
             }
             let copy = if next.is_some() { message.clone() } else { message.take() };
             self.outcome.sent.count(kind);
             self.transmit(id, peer, key, copy.expect("there is a copy for each receiver"));
-            if !self.trigger(&send_event, false) || !self.trigger(&output_event, false) {
+            if !self.trigger_after(&send_event) || !self.trigger_after(&output_event) {
                 return false;
             }
         }
@@ -427,7 +436,7 @@ impl World {
     ) {
         let arrivals = self.send_on_link(leaves_at, (from.0, to.0), key);
         let arrives_at = arrivals.iter().next();
-        let is_link_full = arrivals.full;
+        let is_link_full = arrivals.is_link_full;
         self.emit(Kind::Routed { from, to, message: &message, arrives_at, is_link_full });
         let fields = key.fields;
         let message_id = self.next_message_id();
@@ -435,21 +444,21 @@ impl World {
             self.trace_sent(message_id, (from.0, to.0), fields, arrivals, message.to_string());
         }
         if self.transit.echoes.contains_key(&(fields.kind, to)) {
-            self.echo((from, to), fields.kind, message_id, &message);
+            self.send_echoes((from, to), fields.kind, message_id, &message);
         }
         if let Some(bits) = arrivals.corruption {
-            self.network.arrived(from.0, to.0);
+            self.network.record_arrival(from.0, to.0);
             self.check_corrupted_frame(&message, bits);
-            let at = arrivals.iter().next().expect("a damaged message arrives exactly once");
-            return self.break_link(at, from, to, bits);
+            let due_at = arrivals.iter().next().expect("a damaged message arrives exactly once");
+            return self.break_link(due_at, from, to, bits);
         }
         let mut times = arrivals.iter();
         let Some(first) = times.next() else { return };
         for arrives_at in times {
             let message = message.clone();
-            self.queue.put(arrives_at, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
+            self.queue.put(arrives_at, SchedulingClass::Ready, Scheduled::Deliver { from, to, message_id, message });
         }
-        self.queue.put(first, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
+        self.queue.put(first, SchedulingClass::Ready, Scheduled::Deliver { from, to, message_id, message });
     }
 
     /// Decides when and whether a message arrives. `leaves_at` is when it leaves its send buffer, or `None`
@@ -458,7 +467,7 @@ impl World {
     pub fn send_on_link(&mut self, leaves_at: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
         let counters = &mut self.outcome.counters;
         let used = &mut self.outcome.overrides_used;
-        let arrivals = leaves_at.map_or(Arrivals::FULL, |at| self.network.send(at, link, key, counters, used));
+        let arrivals = leaves_at.map_or(Arrivals::FULL, |due_at| self.network.send(due_at, link, key, counters, used));
         if let Some((client, member)) = self.client_link(link) {
             let arrives_at = arrivals.iter().next();
             let connections = self.connections.len() as u64;
@@ -472,7 +481,7 @@ impl World {
         Some((from.max(to).checked_sub(self.scenario.cluster.nodes)?, NodeId(from.min(to))))
     }
 
-    fn reply(
+    fn send_reply(
         &mut self,
         id: NodeId,
         incarnation: IncarnationNumber,
@@ -482,7 +491,7 @@ impl World {
         let fields = MessageFields { kind: MessageKind::Response, view: None, index: None };
         let send_event =
             ProtocolEvent { kind: EventKind::Sends(fields.kind), node: id, view: None, index: None, peer: None };
-        if !self.trigger(&send_event, true) {
+        if !self.trigger_before(&send_event) {
             return false;
         }
         let now = self.now();
@@ -490,13 +499,13 @@ impl World {
         self.cover_response(&response);
         self.cover_event_limits(id, &response);
         self.emit(Kind::Replied { id, connection, response: &response });
-        if connection == OPERATOR {
+        if connection == OPERATOR_CONNECTION {
             self.on_operator_response(id, &response);
         }
         let Some(response) = self.round_trip(response) else { return false };
         if is_gateway(connection) {
-            self.notify(WorldEvent::GatewayResponse { id, connection, response: &response });
-            return self.trigger(&send_event, false);
+            self.notify_workloads(WorldEvent::GatewayResponse { id, connection, response: &response });
+            return self.trigger_after(&send_event);
         }
         let position = connection.0 as usize;
         let sim_connection = self
@@ -521,18 +530,24 @@ impl World {
                     }
                     None => Scheduled::Response { connection, message_id, response },
                 };
-                self.queue.put(time, Class::Ready, item);
+                self.queue.put(time, SchedulingClass::Ready, item);
             } else if is_fragment(&response) {
                 self.break_after_loss(connection);
             }
         }
-        self.trigger(&send_event, false)
+        self.trigger_after(&send_event)
     }
 
     /// Submits a disk operation.
-    pub(super) fn submit(&mut self, id: NodeId, incarnation: IncarnationNumber, op: OpId, action: DiskAction) {
+    pub(super) fn submit_disk_operation(
+        &mut self,
+        id: NodeId,
+        incarnation: IncarnationNumber,
+        op: OpId,
+        action: DiskAction,
+    ) {
         let node = u64::from(id.0);
-        let nth = self.processes[usize::from(id.0)].disk.next_operation();
+        let nth = self.processes[usize::from(id.0)].disk.next_operation_number();
         let disk = &self.scenario.disk;
         let rng_key = [node, u64::from(incarnation), op.0];
         let mut latency = self.choose.duration(disk.latency, Stream::DiskLatency, &rng_key);
@@ -543,7 +558,7 @@ impl World {
             return self
                 .schedule_after(Some(Nanos(latency.0 / 4)), Scheduled::DiskDone { node: (id, incarnation), op });
         }
-        latency = latency + self.processes[usize::from(id.0)].impairment.slow_disk;
+        latency = latency + self.processes[usize::from(id.0)].impairment.extra_disk_latency;
         if !self.is_healed(id) {
             if self.choose.chance(disk.slow, Stream::DiskSlow, &rng_key) {
                 latency = latency
@@ -577,7 +592,7 @@ impl World {
 
     /// Completes a disk operation. If the operation succeeds, its writes are durable even if the node dies before it
     /// learns the result.
-    fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
+    fn on_disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         if !self.scenario.disk.has_syncs {
             self.skip_syncs(id);
         }
@@ -589,7 +604,7 @@ impl World {
         if process.impairment.is_disk_blocked && !process.disk.is_read(op) {
             self.queue.put(
                 now + BLOCKED_RETRY_INTERVAL,
-                Class::Ready,
+                SchedulingClass::Ready,
                 Scheduled::DiskDone { node: (id, incarnation), op },
             );
             return;
@@ -604,7 +619,8 @@ impl World {
             (action, next, Some(DiskError::Io))
         } else if process.impairment.is_disk_full && process.disk.needs_space(op, directory_entries_need_space) {
             let (action, next) = process.disk.fail_out_of_space(op, |unsynced, steps| {
-                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(id, unsynced)) as usize
+                choose.between(0, steps as u64, Stream::TornSectors, &Self::unsynced_write_rng_key(id, unsynced))
+                    as usize
             });
             (action, next, Some(DiskError::Full))
         } else {
@@ -634,7 +650,7 @@ impl World {
             }
         };
         let sync_event = ProtocolEvent { kind: EventKind::Syncs, node: id, view: None, index: None, peer: None };
-        if !self.trigger(&sync_event, true) {
+        if !self.trigger_before(&sync_event) {
             return;
         }
         self.deliver_to_member(id, Scheduled::DiskReported { node: (id, incarnation), op, result });
@@ -642,22 +658,22 @@ impl World {
             self.observe_repair(id);
         }
         if self.is_alive(id, incarnation) {
-            self.trigger(&sync_event, false);
+            self.trigger_after(&sync_event);
         }
     }
 
     /// Handles a node that has stopped itself because of a fault.
-    fn fence(&mut self, id: NodeId, fault: &Fault) {
+    fn on_node_fenced(&mut self, id: NodeId, fault: &Fault) {
         self.outcome.coverage.record_variant(fault);
         if self.is_traced() {
             self.trace(TraceEvent::Fenced { node: id, fault: fault.clone() });
         }
         let restart_after_disk_error = self.processes[usize::from(id.0)].restart_after_disk_error.take();
-        let injected = Injected {
+        let injected = InjectedFaults {
             disk_error: restart_after_disk_error.is_some(),
             rollback: self.is_rolled_back(id),
             wrong_state_hashes: self.leads_after_miscount(id),
-            old_binary: self.processes[usize::from(id.0)].level < iosdb_core::SYNTHETIC_FEATURE_LEVEL
+            old_binary: self.processes[usize::from(id.0)].max_feature_level < iosdb_core::SYNTHETIC_FEATURE_LEVEL
                 && self.may_old_binary_be_rejected(),
         };
         if injected.old_binary {
@@ -672,15 +688,19 @@ impl World {
                 // Even a healed node can report a disk error: its disk failed during a pause in the safety phase, and
                 // the node resumed only in the liveness phase. A healed node must always restart.
                 let restart_after = restart_after_disk_error.flatten();
-                self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Nanos::millis(10))));
+                self.terminate_process(
+                    id,
+                    false,
+                    restart_after.or_else(|| self.is_healed(id).then_some(Nanos::millis(10))),
+                );
             }
             Fault::Removed { epoch } => self.stop_removed_member(id, *epoch),
-            _ => self.stop(id, false, Some(Nanos::millis(10))),
+            _ => self.terminate_process(id, false, Some(Nanos::millis(10))),
         }
     }
 
     /// Schedules a wake-up for the node's next deadline.
-    pub(super) fn schedule(&mut self, id: NodeId) {
+    pub(super) fn schedule_node_timer(&mut self, id: NodeId) {
         let now = self.queue.now();
         let process = &mut self.processes[usize::from(id.0)];
         process.deadline = process.node.as_ref().and_then(|node| node.deadline());
@@ -688,22 +708,22 @@ impl World {
         if timer == Timer::EndOfIteration {
             if process.end_of_iteration.is_none() {
                 process.end_of_iteration =
-                    Some(self.queue.put(now, Class::EndOfIteration, Scheduled::EndOfIteration { node: id }));
+                    Some(self.queue.put(now, SchedulingClass::EndOfIteration, Scheduled::EndOfIteration { node: id }));
             }
             return;
         }
-        let at = process.clock.when(now, deadline);
+        let due_at = process.clock.simulated_time_of(now, deadline);
         match process.timer {
-            Some((_, scheduled_at)) if scheduled_at <= at => return,
+            Some((_, scheduled_at)) if scheduled_at <= due_at => return,
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }
-        process.timer = Some((self.queue.put(at, Class::Ready, Scheduled::Timer { node: id }), at));
+        process.timer = Some((self.queue.put(due_at, SchedulingClass::Ready, Scheduled::Timer { node: id }), due_at));
     }
 
     /// Processes an event that a node reports: counts it, checks it, and triggers the lines that wait for it. Returns
     /// false if the node has stopped.
-    fn emit_event(&mut self, id: NodeId, node_event: &NodeEvent) -> bool {
+    fn handle_node_event(&mut self, id: NodeId, node_event: &NodeEvent) -> bool {
         let now = self.now();
         let event = EventKind::of_node_event(node_event).map(|(kind, view, index)| ProtocolEvent {
             kind,
@@ -712,7 +732,7 @@ impl World {
             index,
             peer: None,
         });
-        if !event.is_none_or(|event| self.trigger(&event, true)) {
+        if !event.is_none_or(|event| self.trigger_before(&event)) {
             return false;
         }
         if self.is_traced() {
@@ -726,9 +746,9 @@ impl World {
         self.ghost().on_node_event(now, id, node_event);
         let process = &mut self.processes[usize::from(id.0)];
         match node_event {
-            NodeEvent::Leading { view, .. } => process.leading = Some(*view),
+            NodeEvent::Leading { view, .. } => process.led_view = Some(*view),
             NodeEvent::Verified { peer, incarnation } => process.peer_incarnations[usize::from(peer.0)] = *incarnation,
-            NodeEvent::SteppedDown { view, .. } if process.leading == Some(*view) => process.leading = None,
+            NodeEvent::SteppedDown { view, .. } if process.led_view == Some(*view) => process.led_view = None,
             NodeEvent::Quarantined(reason) => {
                 self.reject_old_copy(id, reason);
                 return false;
@@ -742,11 +762,11 @@ impl World {
             }
             _ => {}
         }
-        event.is_none_or(|event| self.trigger(&event, false))
+        event.is_none_or(|event| self.trigger_after(&event))
     }
 
     /// The key for the random choice of what happens to an interrupted write.
-    pub(super) fn unsynced_key(id: NodeId, unsynced: UnsyncedWrite) -> [u64; 4] {
+    pub(super) fn unsynced_write_rng_key(id: NodeId, unsynced: UnsyncedWrite) -> [u64; 4] {
         let file = match unsynced.file {
             iosdb_core::FileId::Identity => 0,
             iosdb_core::FileId::Segment(number) => number + 1,

@@ -3,7 +3,7 @@
 //!
 //! Simulated time jumps from item to item. Cancelling is lazy: the payload leaves the slab at once, while its key stays
 //! in the heap and is skipped when it reaches the top. Items due at the same instant come out in the order of their
-//! [`Class`], then in the order of insertion, so a run depends only on the events and their order.
+//! [`SchedulingClass`], then in the order of insertion, so a run depends only on the events and their order.
 
 use iosdb_core::Time;
 use slab::Slab;
@@ -11,7 +11,7 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 
 /// The order of items that are due at the same instant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Class {
+pub enum SchedulingClass {
     /// Messages that a clogged link has held back and now releases. They precede newer messages on the same link.
     Released = 0,
     /// Deliveries, completions, faults and client actions.
@@ -29,10 +29,10 @@ impl Handle {
     const SLOT_BITS: u32 = 22;
     const CLASS_SHIFT: u32 = 62;
 
-    fn new(class: Class, sequence: u64, slot: usize) -> Self {
+    fn new(scheduling_class: SchedulingClass, sequence: u64, slot: usize) -> Self {
         assert!(slot < 1 << Self::SLOT_BITS, "the number of scheduled items is bounded far below the slot limit");
         assert!(sequence < 1 << (Self::CLASS_SHIFT - Self::SLOT_BITS), "the number of events in a run is bounded");
-        Self((class as u64) << Self::CLASS_SHIFT | sequence << Self::SLOT_BITS | slot as u64)
+        Self((scheduling_class as u64) << Self::CLASS_SHIFT | sequence << Self::SLOT_BITS | slot as u64)
     }
 
     fn slot(self) -> usize {
@@ -86,8 +86,8 @@ impl<T> EventQueue<T> {
     }
 
     /// Schedules an item. A time in the past counts as now.
-    pub fn put(&mut self, time: Time, class: Class, item: T) -> Handle {
-        let handle = Handle::new(class, self.sequence, self.slots.vacant_key());
+    pub fn put(&mut self, time: Time, scheduling_class: SchedulingClass, item: T) -> Handle {
+        let handle = Handle::new(scheduling_class, self.sequence, self.slots.vacant_key());
         self.sequence += 1;
         self.slots.insert(Slot { handle, item });
         self.heap.push(Reverse(Key::new(time.max(self.now), handle)));
@@ -115,7 +115,7 @@ impl<T> EventQueue<T> {
     }
 
     /// Advances the time to `time`. The caller must ensure that no item is due earlier.
-    pub fn skip_to(&mut self, time: Time) {
+    pub fn advance_to(&mut self, time: Time) {
         self.now = self.now.max(time);
     }
 
@@ -140,10 +140,10 @@ mod tests {
     #[test]
     fn items_are_ordered_by_time_class_and_insertion() {
         let mut queue = EventQueue::default();
-        queue.put(Time(5), Class::EndOfIteration, "end of iteration");
-        queue.put(Time(5), Class::Ready, "first");
-        queue.put(Time(9), Class::Ready, "late");
-        queue.put(Time(5), Class::Ready, "second");
+        queue.put(Time(5), SchedulingClass::EndOfIteration, "end of iteration");
+        queue.put(Time(5), SchedulingClass::Ready, "first");
+        queue.put(Time(9), SchedulingClass::Ready, "late");
+        queue.put(Time(5), SchedulingClass::Ready, "second");
         let taken: Vec<_> = std::iter::from_fn(|| queue.take(Time(5))).collect();
         assert_eq!(taken, ["first", "second", "end of iteration"]);
         assert_eq!((queue.now(), queue.slots.len()), (Time(5), 1));
@@ -153,9 +153,9 @@ mod tests {
     #[test]
     fn cancelled_item_is_skipped_and_its_handle_stays_invalid() {
         let mut queue = EventQueue::default();
-        let cancelled = queue.put(Time(1), Class::Ready, "gone");
+        let cancelled = queue.put(Time(1), SchedulingClass::Ready, "gone");
         assert_eq!(queue.cancel(cancelled), Some("gone"));
-        queue.put(Time(2), Class::Ready, "kept");
+        queue.put(Time(2), SchedulingClass::Ready, "kept");
         assert_eq!(queue.cancel(cancelled), None, "the slot belongs to another item by now");
         assert_eq!(queue.take(Time::NEVER), Some("kept"));
         assert_eq!((queue.take(Time::NEVER), queue.slots.is_empty()), (None, true));
@@ -164,9 +164,9 @@ mod tests {
     #[test]
     fn items_for_a_past_time_are_due_now() {
         let mut queue = EventQueue::default();
-        queue.put(Time(7), Class::Ready, 1);
+        queue.put(Time(7), SchedulingClass::Ready, 1);
         assert_eq!(queue.take(Time::NEVER), Some(1));
-        queue.put(Time(3), Class::Ready, 2);
+        queue.put(Time(3), SchedulingClass::Ready, 2);
         assert_eq!(queue.take(Time::NEVER), Some(2));
         assert_eq!(queue.now(), Time(7));
     }

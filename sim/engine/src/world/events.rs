@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     oracles::{
-        Earlier, Event, Kind, Oracles, Verdict, WorkloadState,
+        Event, Kind, OracleDependencies, Oracles, Verdict, WorkloadState,
         view::{ClusterView, Member, OperationRecord, Origin},
     },
     scenario::{GATEWAY_REQUEST_TIMEOUT, Operation, Scenario, StoreCommand},
@@ -33,7 +33,7 @@ impl World {
     /// violation.
     pub fn check<S: WorkloadState>(&mut self, check: impl FnOnce(&mut S, &Event<'_>) -> Verdict) -> bool {
         self.run_oracles(Kind::Workload, |oracles, states, event| {
-            check(find_state(states), &Event { earlier: oracles.as_earlier(), ..*event })
+            check(find_state(states), &Event { dependencies: oracles.as_dependencies(), ..*event })
         })
     }
 
@@ -51,9 +51,18 @@ impl World {
         let now = self.now();
         let is_safety_phase = self.phase == Phase::Safety;
         let World { scenario, processes, clients, connections, network, history, records, tally, .. } = self;
-        let cluster = &Parts { now, scenario, processes, clients, connections, network, history, records };
+        let cluster = &WorldView { now, scenario, processes, clients, connections, network, history, records };
         let ghost = self.ghost.as_ref().expect("a run has a ghost from its beginning");
-        let event = Event { kind, now, is_safety_phase, scenario, cluster, ghost, earlier: Earlier::default(), tally };
+        let event = Event {
+            kind,
+            now,
+            is_safety_phase,
+            scenario,
+            cluster,
+            ghost,
+            dependencies: OracleDependencies::default(),
+            tally,
+        };
         let Err(violation) = run(&mut self.oracles, &mut self.workloads.states, &event) else { return true };
         self.report_violation(violation.oracle, violation.text);
         false
@@ -81,7 +90,7 @@ impl World {
     fn report_idle_members_if_due(&mut self) {
         let workload = &self.scenario.workload;
         let next_burst = Time((workload.burst + workload.quiet).0 * (self.pending_checks.quiet_periods + 1));
-        if workload.has_bursts() && self.now() + self.timeouts(1) >= next_burst {
+        if workload.has_bursts() && self.now() + self.election_timeouts(1) >= next_burst {
             self.pending_checks.quiet_periods += 1;
             for id in self.scenario.cluster.members() {
                 self.emit(Kind::QuietPeriodEnds { id, gateway: &self.gateway_sizes(id) });
@@ -95,9 +104,9 @@ impl World {
         let now = self.now();
         if self.oracles.availability.is_sample_due(now) {
             self.emit(Kind::Sample { has_backlog: self.oracles.overload.has_backlog(&self.scenario) });
-            self.notify(WorldEvent::Sampled);
+            self.notify_workloads(WorldEvent::Sampled);
             self.rebuild_without_lost_zone();
-            self.advance_calm(now);
+            self.advance_calm_phase(now);
             self.report_idle_members_if_due();
         }
         if self.oracles.overload.is_sample_due(now) && self.phase == Phase::Safety {
@@ -105,14 +114,14 @@ impl World {
             if self.oracles.overload.needs_probe() {
                 self.emit(Kind::ProbeBegan);
                 let put = StoreCommand::Put(b"probe".to_vec(), now.to_string().into_bytes());
-                self.submit_operation(0, Operation::by_leader(vec![put]), Origin::Probe);
+                self.submit_operation(0, Operation::served_by_leader(vec![put]), Origin::Probe);
             }
         }
     }
 }
 
 /// The parts of the world that oracles may read.
-struct Parts<'a> {
+struct WorldView<'a> {
     now: Time,
     scenario: &'a Scenario,
     processes: &'a [Process],
@@ -123,34 +132,34 @@ struct Parts<'a> {
     records: &'a [OperationRecord],
 }
 
-impl Parts<'_> {
+impl WorldView<'_> {
     fn process(&self, id: NodeId) -> &Process {
         &self.processes[usize::from(id.0)]
     }
 }
 
-impl ClusterView for Parts<'_> {
+impl ClusterView for WorldView<'_> {
     #[inline(always)]
     fn member(&self, id: NodeId) -> Member<'_> {
         let process = self.process(id);
         Member {
             id,
             node: process.node.as_ref(),
-            leading: process.leading,
-            level: process.level,
+            led_view: process.led_view,
+            max_feature_level: process.max_feature_level,
             paused: process.paused,
             is_stopping: process.restart_after_stop.is_some(),
             has_flipped_bit: process.has_flipped_bit,
             awaits_vote: process.new_disk.is_some(),
-            disk_delay: process.impairment.slow_disk,
-            is_impaired: Impairment { slow_disk: Nanos::ZERO, ..process.impairment } != Impairment::default(),
+            disk_delay: process.impairment.extra_disk_latency,
+            is_impaired: Impairment { extra_disk_latency: Nanos::ZERO, ..process.impairment } != Impairment::default(),
             link_throttle: process.impairment.bandwidth,
             disk_throttle: process.impairment.throughput,
         }
     }
 
     fn local_time(&self, id: NodeId) -> Time {
-        self.process(id).clock.at(self.now)
+        self.process(id).clock.local_time_at(self.now)
     }
 
     fn is_clock_frozen(&self, id: NodeId) -> bool {
@@ -171,7 +180,7 @@ impl ClusterView for Parts<'_> {
     }
 
     fn client(&self, client: u8) -> &Client {
-        &self.clients[usize::from(client)].machine
+        &self.clients[usize::from(client)].state_machine
     }
 
     fn is_client_paused(&self, connection: ConnectionId) -> Option<bool> {

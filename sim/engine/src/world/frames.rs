@@ -4,11 +4,11 @@
 //! decode to the value that was encoded. A corrupted frame must never decode. The receiver of such a frame cannot tell
 //! where the next frame begins, so the receiver closes the connection, and both ends start over.
 
-use super::{World, event_queue::Class, scheduled::Scheduled};
+use super::{World, event_queue::SchedulingClass, scheduled::Scheduled};
 use crate::{choice::mix, oracle::Oracle, oracles::Kind, outcome::Counter};
 use iosdb_core::{
     Nanos, NodeId, Time,
-    wire::{self, FrameError, FrameReader, Framed, SmallPayloads},
+    wire::{self, FrameError, FrameReader, Framed, PayloadArena},
 };
 use std::fmt::Debug;
 
@@ -42,11 +42,11 @@ impl World {
     /// Corrupts an encoded copy of this message and checks that the copy does not decode. The random `bits` select the
     /// corruption.
     pub(super) fn check_corrupted_frame<M: Framed + Debug>(&mut self, message: &M, bits: u64) {
-        self.outcome.counters.count(Counter::FramesDamaged);
+        self.outcome.counters.count(Counter::FramesCorrupted);
         let encoder = self.transit.encoder.get_or_insert_default();
         let Ok(chunks) = encoder.encode(message) else { return };
         let mut frame = chunks.concat();
-        corrupt(&mut frame, bits);
+        corrupt_frame(&mut frame, bits);
         self.check_undecodable::<M>(frame);
     }
 
@@ -59,18 +59,21 @@ impl World {
 
     /// Breaks the link at both ends after an unreadable message. The link then comes up again. The random `bits` select
     /// the delay.
-    pub(super) fn break_link(&mut self, at: Time, from: NodeId, to: NodeId, bits: u64) {
+    pub(super) fn break_link(&mut self, due_at: Time, from: NodeId, to: NodeId, bits: u64) {
         let incarnation = |node: NodeId| (node, self.processes[usize::from(node.0)].incarnation);
         let from = incarnation(from);
         let to = incarnation(to);
         let delay = self.network.notification_delay(to.0.0, from.0.0, bits);
-        let up_at = at + delay + delay + Nanos::millis(1);
+        let up_at = due_at + delay + delay + Nanos::millis(1);
         self.emit(Kind::LinkDisturbed { from: from.0, to: to.0, until: up_at });
         self.emit(Kind::LinkDisturbed { from: to.0, to: from.0, until: up_at });
-        for (time, node, peer, up) in
-            [(at, to, from, false), (at + delay, from, to, false), (up_at, from, to, true), (up_at, to, from, true)]
-        {
-            self.queue.put(time, Class::Ready, Scheduled::Link { node, peer, up });
+        for (time, node, peer, up) in [
+            (due_at, to, from, false),
+            (due_at + delay, from, to, false),
+            (up_at, from, to, true),
+            (up_at, to, from, true),
+        ] {
+            self.queue.put(time, SchedulingClass::Ready, Scheduled::LinkChanged { node, peer, up });
         }
     }
 }
@@ -81,7 +84,7 @@ fn read_in_chunks<M: Framed>(frame: &[u8], bits: u64) -> Result<M, FrameError> {
         return wire::decode_frame(&frame.to_vec().into());
     }
     let mut reader = FrameReader::default();
-    let mut payloads = SmallPayloads::default();
+    let mut payloads = PayloadArena::default();
     let mut message = None;
     for mut chunk in frame.chunks(1 + (bits >> 8) as usize % (frame.len() * 5 / 4)) {
         while !chunk.is_empty() {
@@ -92,7 +95,7 @@ fn read_in_chunks<M: Framed>(frame: &[u8], bits: u64) -> Result<M, FrameError> {
 }
 
 /// Flips a few adjacent bits or bytes, truncates the frame, or inserts a byte.
-fn corrupt(frame: &mut Vec<u8>, bits: u64) {
+fn corrupt_frame(frame: &mut Vec<u8>, bits: u64) {
     let position = (bits >> 16) as usize % frame.len();
     match bits % 4 {
         0 => frame[position] ^= 1 << (bits >> 8 & 7),

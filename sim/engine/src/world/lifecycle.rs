@@ -4,7 +4,7 @@ use super::{
     Phase, World,
     clock::Clock,
     disk::Persistence,
-    event_queue::Class,
+    event_queue::SchedulingClass,
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::{FaultText, TraceEvent},
     workload::WorldEvent,
@@ -22,13 +22,13 @@ use std::mem;
 impl World {
     /// The member that a target currently refers to. `triggering_member` is the member whose event triggered the line
     /// of the scenario's plan.
-    pub fn resolve(&self, target: Target, triggering_member: Option<NodeId>) -> Option<NodeId> {
+    pub fn resolve_target(&self, target: Target, triggering_member: Option<NodeId>) -> Option<NodeId> {
         match target {
             Target::Node(node) => Some(node),
             Target::Follower => self.followers().next(),
-            Target::It => triggering_member,
+            Target::TriggeringMember => triggering_member,
             Target::Leader => {
-                let leading = self.processes.iter().filter_map(|process| Some((process.leading?, process.id)));
+                let leading = self.processes.iter().filter_map(|process| Some((process.led_view?, process.id)));
                 leading.max().map(|(_, node)| node)
             }
         }
@@ -36,18 +36,18 @@ impl World {
 
     /// The running members that do not lead. There are none without a leader.
     pub(super) fn followers(&self) -> impl Iterator<Item = NodeId> {
-        let has_leader = self.processes.iter().any(|process| process.leading.is_some());
+        let has_leader = self.processes.iter().any(|process| process.led_view.is_some());
         self.processes
             .iter()
-            .filter(move |process| has_leader && process.is_running() && process.leading.is_none())
+            .filter(move |process| has_leader && process.is_running() && process.led_view.is_none())
             .map(|process| process.id)
     }
 
     /// Schedules an item after a delay. `None` means never.
     pub(super) fn schedule_after(&mut self, after: Option<Nanos>, item: Scheduled) {
         if let Some(after) = after {
-            let at = self.now() + after;
-            self.queue.put(at, Class::Ready, item);
+            let due_at = self.now() + after;
+            self.queue.put(due_at, SchedulingClass::Ready, item);
         }
     }
 
@@ -56,21 +56,21 @@ impl World {
     pub(super) fn restart_after_downtime(&mut self, node: NodeId, incarnation: IncarnationNumber) {
         let is_latest = self.processes[usize::from(node.0)].incarnation == incarnation;
         if is_latest && (self.phase == Phase::Safety || self.is_healed(node)) {
-            self.start(node);
+            self.start_member(node);
         }
     }
 
     /// Crashes a member, and schedules its restart unless `restart_after` is `None`. Returns false if the member is
     /// down already.
-    pub(super) fn crash(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) -> bool {
+    pub(super) fn crash_member(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) -> bool {
         if !self.processes[usize::from(id.0)].is_running() {
             return false;
         }
-        self.outcome.counters.count(if is_power_loss { Counter::CrashesPower } else { Counter::CrashesProcess });
+        self.outcome.counters.count(if is_power_loss { Counter::PowerLosses } else { Counter::ProcessCrashes });
         if self.is_traced() {
             self.trace(TraceEvent::Crashed { node: id, lost_power: is_power_loss });
         }
-        self.stop(id, is_power_loss, restart_after);
+        self.terminate_process(id, is_power_loss, restart_after);
         true
     }
 
@@ -79,19 +79,23 @@ impl World {
         if self.is_traced() {
             self.trace(TraceEvent::Stopped { node: id });
         }
-        self.notify(WorldEvent::MemberShutDown(id));
+        self.notify_workloads(WorldEvent::MemberShutDown(id));
         self.emit(Kind::ShutDown(id));
         if let Some(restart_after) = self.processes[usize::from(id.0)].restart_after_stop.take() {
             // A healed node always restarts.
-            self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Nanos::millis(10))));
+            self.terminate_process(
+                id,
+                false,
+                restart_after.or_else(|| self.is_healed(id).then_some(Nanos::millis(10))),
+            );
         }
     }
 
     /// Terminates the node's process and keeps its disk. Peers and clients are notified, unless the machine lost power.
-    pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) {
+    pub(super) fn terminate_process(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) {
         self.cover_death(id);
-        self.notify(WorldEvent::MemberStops { id, is_power_loss });
-        self.emit(Kind::Stops(id));
+        self.notify_workloads(WorldEvent::MemberExiting { id, is_power_loss });
+        self.emit(Kind::MemberExiting(id));
         self.free_resources(id);
         let process = &mut self.processes[usize::from(id.0)];
         let incarnation = process.incarnation;
@@ -99,10 +103,10 @@ impl World {
         process.deadline = None;
         process.live_clone = None;
         process.paused = false;
-        process.deferred.clear();
+        process.deferred_events.clear();
         process.device_reads.clear();
         process.has_flipped_bit = false;
-        process.leading = None;
+        process.led_view = None;
         process.links.fill(None);
         process.restart_after_disk_error = None;
         process.restart_after_stop = None;
@@ -115,10 +119,11 @@ impl World {
         if is_power_loss {
             self.lose_power(id);
         } else {
-            self.end_lie(id, false);
+            self.end_lying(id, false);
             let choose = self.choose;
             self.processes[usize::from(id.0)].disk.crash_process(|unsynced, steps| {
-                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(id, unsynced)) as usize
+                choose.between(0, steps as u64, Stream::TornSectors, &Self::unsynced_write_rng_key(id, unsynced))
+                    as usize
             });
             self.notify_peers(id, incarnation, false);
             self.break_connections((id, incarnation));
@@ -129,21 +134,21 @@ impl World {
     /// Decides the outcome of every unsynced write: by an override in the scenario, or else by a random choice that is
     /// derived from the seed and the write.
     pub(super) fn lose_power(&mut self, id: NodeId) {
-        let is_rolled_back = self.end_lie(id, true);
+        let is_rolled_back = self.end_lying(id, true);
         let choose = self.choose;
         let chances = self.scenario.disk.clone();
         let mut disk = mem::take(&mut self.processes[usize::from(id.0)].disk);
-        let crash_corruption = disk.crash_power(|unsynced| {
-            let rng_key = Self::unsynced_key(id, unsynced);
-            let bits = choose.u64(Stream::Tear, &rng_key);
+        let crash_corruption = disk.simulate_power_loss(|unsynced| {
+            let rng_key = Self::unsynced_write_rng_key(id, unsynced);
+            let bits = choose.u64(Stream::TornSectors, &rng_key);
             match self.sync_override(id, unsynced.nth) {
                 Some(SyncEffect::Lost) => Persistence::Lost,
-                Some(SyncEffect::Kept) => Persistence::Kept,
+                Some(SyncEffect::Persisted) => Persistence::Kept,
                 Some(SyncEffect::Torn) => Persistence::Torn(bits),
                 Some(SyncEffect::Latency(_)) | None => {
                     if choose.chance(chances.lost, Stream::WriteEffect, &rng_key) {
                         Persistence::Lost
-                    } else if choose.chance(chances.torn, Stream::Tear, &rng_key) {
+                    } else if choose.chance(chances.torn, Stream::TornSectors, &rng_key) {
                         Persistence::Torn(bits.rotate_left(17))
                     } else {
                         Persistence::Kept
@@ -156,8 +161,8 @@ impl World {
             self.trace(TraceEvent::PowerLost { node: id, crash_corruption });
         }
         if is_rolled_back {
-            self.outcome.counters.count(Counter::SyncsForgotten);
-            self.describe(id, || FaultText {
+            self.outcome.counters.count(Counter::SyncedDataLosses);
+            self.trace_member_fault(id, || FaultText {
                 label: "disk forgets",
                 trace: "disk loses all falsely synced writes".into(),
                 explanation: format!("{id} loses all that its disk has not really synced, and cannot notice that."),
@@ -171,14 +176,14 @@ impl World {
     }
 
     /// Opens a node from the contents of its disk. Returns false if it is already running.
-    pub(super) fn start(&mut self, id: NodeId) -> bool {
+    pub(super) fn start_member(&mut self, id: NodeId) -> bool {
         let now = self.now();
         let position = usize::from(id.0);
         if self.processes[position].is_running() {
             return false;
         }
         self.power_off_old_copies(id);
-        self.emit(Kind::Starts(id));
+        self.emit(Kind::MemberStarting(id));
         let previous = (id, self.processes[position].incarnation);
         if previous.1 > 0 {
             self.outcome.counters.count(Counter::Restarts);
@@ -188,24 +193,24 @@ impl World {
         }
         let process = &mut self.processes[position];
         process.incarnation += 1;
-        process.starts.push(self.transit.last_message_id);
+        process.last_message_before_start.push(self.transit.last_message_id);
         process.peer_incarnations.fill(Incarnation::default());
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         if mem::replace(&mut process.is_powered_off, false) {
             // A monotonic clock starts at an arbitrary value when its machine boots.
-            let local_time = self.choose.between(0, 1 << 50, Stream::Start, &rng_key);
-            process.clock = Clock::new(now, Time(local_time), process.skew);
+            let local_time = self.choose.between(0, 1 << 50, Stream::StartTime, &rng_key);
+            process.clock = Clock::new(now, Time(local_time), process.clock_skew_ppm);
         }
         process.clock.on_process_start(now);
         let local_time = process.clock.read(now);
         let seed = self.choose.u64(Stream::NodeSeed, &rng_key);
-        let (opened, recovered) = self.open(id, local_time, seed);
+        let (opened, recovered) = self.open_from_disk(id, local_time, seed);
         match (opened, recovered) {
             (Ok(node), _) if node.quarantine().is_some() => {
                 let reason = node.quarantine().expect("just checked");
                 self.emit(Kind::Quarantined { id, reason, is_rolled_back: self.is_rolled_back(id) });
-                self.outcome.counters.count(Counter::OpensRefused);
-                self.trace(TraceEvent::StartRejected { node: id, why: reason.to_string() });
+                self.outcome.counters.count(Counter::StartsFailedByCorruption);
+                self.trace(TraceEvent::StartRejected { node: id, reason: reason.to_string() });
             }
             (Ok(_), Some(recovered)) if !self.may_run(id, &recovered) => {}
             (Ok(node), Some(recovered)) => {
@@ -213,7 +218,7 @@ impl World {
                 process.node = Some(node);
                 if process.impairment.is_disk_blocked {
                     let node = (id, process.incarnation);
-                    self.queue.put(now, Class::Ready, Scheduled::DiskBlocked { node, blocked: true });
+                    self.queue.put(now, SchedulingClass::Ready, Scheduled::DiskBlocked { node, blocked: true });
                 }
                 if self.is_traced() {
                     self.trace(TraceEvent::Started { node: id, incarnation: previous.1 + 1 });
@@ -224,15 +229,15 @@ impl World {
                 self.ghost().on_open(local_time, id, &recovered);
                 self.ghost().on_restart(now, id, &recovered);
                 self.notify_peers(id, previous.1 + 1, true);
-                self.schedule(id);
+                self.schedule_node_timer(id);
             }
             (Err(error), recovered) => {
                 let is_expected =
-                    recovered.is_none() && (self.budget.may_reject_to_start(id) || self.is_rolled_back(id));
+                    recovered.is_none() && (self.budget.may_refuse_to_start(id) || self.is_rolled_back(id));
                 self.emit(Kind::OpenFailed { id, error: &error, is_expected });
-                self.outcome.counters.count(Counter::OpensRefused);
+                self.outcome.counters.count(Counter::StartsFailedByCorruption);
                 if self.is_traced() {
-                    self.trace(TraceEvent::StartRejected { node: id, why: error.to_string() });
+                    self.trace(TraceEvent::StartRejected { node: id, reason: error.to_string() });
                 }
             }
             (Ok(_), None) => unreachable!("opening a node always yields a recovery result"),
@@ -242,7 +247,12 @@ impl World {
 
     /// Opens a node. In a scenario with upgrades, the node may run an older binary, chosen at random. If the data
     /// directory needs a newer binary, the simulated operator installs it. Returns the node and the result of recovery.
-    fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
+    fn open_from_disk(
+        &mut self,
+        id: NodeId,
+        now: Time,
+        seed: u64,
+    ) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let is_random = self.scenario.cluster.upgrades;
         let is_healed = self.is_healed(id);
         let capacity = self.scenario.cluster.capacities.then(|| self.generate_capacity(id));
@@ -258,27 +268,28 @@ impl World {
                 true => self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key),
                 false => old_service.is_some(),
             });
-        process.level = if is_older { iosdb_core::NEWEST_FEATURE_LEVEL } else { iosdb_core::SYNTHETIC_FEATURE_LEVEL };
+        process.max_feature_level =
+            if is_older { iosdb_core::NEWEST_FEATURE_LEVEL } else { iosdb_core::SYNTHETIC_FEATURE_LEVEL };
         let mut recovered = None;
         loop {
             let mut config = config.clone();
-            config.options.level = process.level;
+            config.options.level = process.max_feature_level;
             config.options.capacity = capacity;
             config.options.has_syncs = has_syncs;
             config.options.replace_after = process.new_disk.as_mut().map(|new_disk| new_disk.begin_wait(now));
             let service = old_service
                 .as_ref()
-                .filter(|_| process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL)
+                .filter(|_| process.max_feature_level < iosdb_core::SYNTHETIC_FEATURE_LEVEL)
                 .unwrap_or(&service);
             let mut keep_recovered = |result: &Recovered| recovered = Some(result.clone());
             match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
-                Err(OpenError::FeatureLevel(level)) => process.level = level,
+                Err(OpenError::FeatureLevel(level)) => process.max_feature_level = level,
                 Ok(node)
                     if may_be_rejected
-                        && process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL
+                        && process.max_feature_level < iosdb_core::SYNTHETIC_FEATURE_LEVEL
                         && node.service().is_corrupt() =>
                 {
-                    process.level = iosdb_core::SYNTHETIC_FEATURE_LEVEL;
+                    process.max_feature_level = iosdb_core::SYNTHETIC_FEATURE_LEVEL;
                 }
                 opened => return (opened, recovered),
             }
@@ -300,33 +311,41 @@ impl World {
                 continue;
             }
             let peer_time = now + self.network.notification_delay(id.0, other.0.0, rng_key);
-            self.queue.put(peer_time, Class::Ready, Scheduled::Link { node: other, peer: (id, incarnation), up });
+            self.queue.put(
+                peer_time,
+                SchedulingClass::Ready,
+                Scheduled::LinkChanged { node: other, peer: (id, incarnation), up },
+            );
             if up {
                 let node_time = now + self.network.notification_delay(other.0.0, id.0, rng_key);
-                self.queue.put(node_time, Class::Ready, Scheduled::Link { node: (id, incarnation), peer: other, up });
+                self.queue.put(
+                    node_time,
+                    SchedulingClass::Ready,
+                    Scheduled::LinkChanged { node: (id, incarnation), peer: other, up },
+                );
             }
         }
     }
 
     /// Resumes a paused node. The items that waited for it are delivered now, in order of arrival.
-    pub(super) fn resume(&mut self, id: NodeId) -> bool {
+    pub(super) fn resume_member(&mut self, id: NodeId) -> bool {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
         if !mem::replace(&mut process.paused, false) {
             return false;
         }
         self.cover_resume(id);
-        self.notify(WorldEvent::MemberResumed(id));
+        self.notify_workloads(WorldEvent::MemberResumed(id));
         self.emit(Kind::Slowed(id));
         if self.is_traced() {
             self.trace(TraceEvent::Resumed { endpoint: Endpoint::Node(id) });
         }
         let process = &mut self.processes[usize::from(id.0)];
-        for item in mem::take(&mut process.deferred) {
+        for item in mem::take(&mut process.deferred_events) {
             self.count_as_in_flight(&item);
-            self.queue.put(now, Class::Ready, item);
+            self.queue.put(now, SchedulingClass::Ready, item);
         }
-        self.schedule(id);
+        self.schedule_node_timer(id);
         true
     }
 
@@ -338,31 +357,31 @@ impl World {
             self.trace(TraceEvent::Resumed { endpoint: Endpoint::Client(client_id) });
         }
         let client = &mut self.clients[usize::from(client_id)];
-        for item in mem::take(&mut client.deferred) {
+        for item in mem::take(&mut client.deferred_events) {
             self.count_as_in_flight(&item);
-            self.queue.put(now, Class::Ready, item);
+            self.queue.put(now, SchedulingClass::Ready, item);
         }
         if was_paused {
             self.on_backpressure_change(client_id);
             self.emit(Kind::ClientDisturbed { client: client_id, until: now });
         }
         self.schedule_client_timer(client_id);
-        self.notify(WorldEvent::ClientResumed(client_id));
+        self.notify_workloads(WorldEvent::ClientResumed(client_id));
     }
 
     /// Counts an item as in flight on its link again, after it has waited for a paused receiver.
     fn count_as_in_flight(&mut self, item: &Scheduled) {
         match item {
-            Scheduled::Deliver { from, to, .. } => self.network.requeued(from.0, to.0),
+            Scheduled::Deliver { from, to, .. } => self.network.record_requeued(from.0, to.0),
             Scheduled::Request { connection, .. }
             | Scheduled::ClientClosed { connection, .. }
             | Scheduled::Unreadable { connection, by_client: false } => {
                 let (client, node) = self.link_ends(*connection);
-                self.network.requeued(client, node);
+                self.network.record_requeued(client, node);
             }
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
                 let (client, node) = self.link_ends(*connection);
-                self.network.requeued(node, client);
+                self.network.record_requeued(node, client);
             }
             _ => {}
         }

@@ -28,8 +28,8 @@
 //! An optional last part of the run may follow, in which faults come one at a time (`calm.rs`).
 
 use super::{
-    Phase, World, calm::Calm, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
-    trace_event::TraceEvent, workload::WorldEvent,
+    Phase, World, calm::CalmPhase, client::Origin, event_queue::SchedulingClass, process::Impairment,
+    scheduled::Scheduled, trace_event::TraceEvent, workload::WorldEvent,
 };
 use crate::{
     oracle::Oracle,
@@ -44,7 +44,7 @@ use iosdb_core::{Index, Nanos, Node, NodeEvent, NodeId, NodeSet, Time};
 pub(super) const FINAL_OPERATIONS: u8 = 2;
 /// A run may have this many events, plus `EVENTS_PER_SECOND` for each simulated second. The limit keeps a message storm
 /// from counting as progress.
-const EVENTS_BASE: u64 = 2_000_000;
+const BASE_EVENT_LIMIT: u64 = 2_000_000;
 const EVENTS_PER_SECOND: u64 = 1_000_000;
 /// The delay before a client retries a failed operation of this phase.
 const RETRY_DELAY: Nanos = Nanos::millis(20);
@@ -62,16 +62,16 @@ pub struct LivenessState {
     pub has_forced_snapshot: bool,
     /// Set while clients are silent: the time by which everything still in flight must have finished.
     pub settles_at: Option<Time>,
-    pub(crate) calm: Calm,
+    pub(crate) calm: CalmPhase,
 }
 
 impl World {
     /// Handles the end of the time allowed for a phase. Returns false if the run has ended.
-    pub(super) fn next_phase(&mut self) -> bool {
+    pub(super) fn advance_phase(&mut self) -> bool {
         match (self.phase, &self.scenario.liveness) {
             (Phase::Safety, Liveness::Off) => false,
             (Phase::Safety, _) if self.is_recording_only() => false,
-            (Phase::Safety, Liveness::Core { within, .. }) => {
+            (Phase::Safety, Liveness::StableMembers { within, .. }) => {
                 self.outcome.checks.count(Oracle::Liveness);
                 self.phase = Phase::Silence(self.now() + *within);
                 self.read_unsealed_disks();
@@ -100,7 +100,7 @@ impl World {
         // the healing.
         let flipped: NodeSet =
             self.processes.iter().filter(|process| process.has_flipped_bit).map(|process| process.id).collect();
-        flipped.iter().for_each(|id| _ = self.crash(id, false, None));
+        flipped.iter().for_each(|id| _ = self.crash_member(id, false, None));
         // All throttles end. Otherwise a leader that is not stable could limit throughput forever through a throttled
         // link.
         for process in &mut self.processes {
@@ -117,15 +117,15 @@ impl World {
     /// Called once the stable members have repaired themselves. One of them crashes, and clients submit new operations.
     pub(super) fn end_silence(&mut self) {
         self.emit(Kind::WorkDone(&self.progress()));
-        let Liveness::Core { within, .. } = self.scenario.liveness else { return };
+        let Liveness::StableMembers { within, .. } = self.scenario.liveness else { return };
         self.crash_once_more();
         let within = self.workloads.iter().fold(within, |sum, workload| sum + workload.recovery_time(self));
         self.phase = Phase::Liveness(self.now() + within);
         self.liveness.settles_at = None;
         self.liveness.catch_up_index = None;
         self.emit(Kind::WorkBegan(&self.progress()));
-        self.notify(WorldEvent::WorkMustEnd);
-        self.notify(WorldEvent::SilenceEnded);
+        self.notify_workloads(WorldEvent::WorkMustEnd);
+        self.notify_workloads(WorldEvent::SilenceEnded);
         self.begin_final_operations();
     }
 
@@ -147,7 +147,7 @@ impl World {
         if self.processes.iter().any(|process| ghost.is_removed(process.id))
             && let Some(bootstrap) = nodes.find_map(|node| node.membership().bootstrapped)
         {
-            self.clients.iter_mut().for_each(|client| client.machine.join(bootstrap.cluster));
+            self.clients.iter_mut().for_each(|client| client.state_machine.join(bootstrap.cluster));
         }
     }
 
@@ -175,15 +175,15 @@ impl World {
             self.block_disk(id, false);
             let process = &mut self.processes[usize::from(id.0)];
             process.impairment = Impairment::default();
-            if process.is_running() && process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL {
+            if process.is_running() && process.max_feature_level < iosdb_core::SYNTHETIC_FEATURE_LEVEL {
                 // Finish the upgrade by restarting the node with the newest binary. Other members might already have
                 // raised the cluster's feature level beyond what the old binary supports.
-                self.stop(id, false, None);
+                self.terminate_process(id, false, None);
             }
             if self.processes[usize::from(id.0)].is_running() {
-                self.resume(id);
+                self.resume_member(id);
             } else {
-                self.start(id);
+                self.start_member(id);
             }
         }
         // Tell the nodes that their links are up, in case such a notification was lost in a partition.
@@ -198,11 +198,11 @@ impl World {
         let incarnation = self.processes[usize::from(id.0)].incarnation;
         for peer in self.liveness.healed_nodes.without(id).iter() {
             let peer_incarnation = self.processes[usize::from(peer.0)].incarnation;
-            let at = now + self.network.notification_delay(peer.0, id.0, u64::from(incarnation) << 1);
+            let due_at = now + self.network.notification_delay(peer.0, id.0, u64::from(incarnation) << 1);
             self.queue.put(
-                at,
-                Class::Ready,
-                Scheduled::Link { node: (id, incarnation), peer: (peer, peer_incarnation), up: true },
+                due_at,
+                SchedulingClass::Ready,
+                Scheduled::LinkChanged { node: (id, incarnation), peer: (peer, peer_incarnation), up: true },
             );
         }
     }
@@ -220,16 +220,16 @@ impl World {
         } else {
             StoreCommand::Get(key)
         };
-        self.submit_operation(client_id, Operation::by_leader(vec![command]), Origin::Liveness);
+        self.submit_operation(client_id, Operation::served_by_leader(vec![command]), Origin::Liveness);
     }
 
     /// Schedules the next operation, or a retry, after an operation of the liveness phase has completed.
-    pub(super) fn final_operation_ended(&mut self, client_id: u8, has_succeeded: bool) {
+    pub(super) fn on_final_operation_ended(&mut self, client_id: u8, has_succeeded: bool) {
         let client = &mut self.clients[usize::from(client_id)];
         client.final_operations_left -= u8::from(has_succeeded);
         if client.final_operations_left > 0 {
-            let at = self.now() + RETRY_DELAY;
-            self.queue.put(at, Class::Ready, Scheduled::FinalOperation { client: client_id });
+            let due_at = self.now() + RETRY_DELAY;
+            self.queue.put(due_at, SchedulingClass::Ready, Scheduled::FinalOperation { client: client_id });
         }
         self.observe_failover_writes();
     }
@@ -265,7 +265,7 @@ impl World {
         let now = self.now();
         let settles_at = match self.liveness.settles_at {
             Some(settles_at) => settles_at,
-            None => self.silence_clients(),
+            None => self.pause_clients_to_settle(),
         };
         if now < settles_at {
             return false;
@@ -276,7 +276,7 @@ impl World {
     }
 
     /// Pauses all clients. Returns the time by which everything still in flight must have finished.
-    fn silence_clients(&mut self) -> Time {
+    fn pause_clients_to_settle(&mut self) -> Time {
         self.pause_all_clients();
         let settles_at = self.now() + self.scenario.cluster.options.election_timeout;
         self.liveness.settles_at = Some(settles_at);
@@ -304,7 +304,7 @@ impl World {
 
     /// Whether the leader is not a stable member, so that it may be cut off from some stable members forever.
     pub fn leader_may_be_cut_off(&self) -> bool {
-        let leader = self.resolve(Target::Leader, None);
+        let leader = self.resolve_target(Target::Leader, None);
         leader.is_some_and(|leader| !self.budget.stable_members().contains(leader))
     }
 
@@ -329,7 +329,7 @@ impl World {
         let pending: usize = self.clients.iter().map(|client| client.pending.len()).sum();
         let nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
         Progress {
-            at: self.now(),
+            sampled_at: self.now(),
             messages_sent: self.outcome.sent.total(),
             clogged_messages: self.transit.clogged_items.len() as u64,
             operations_ended: (self.records.len() - pending) as u64
@@ -337,13 +337,13 @@ impl World {
             indexes_executed: self.stable_applied_indexes().map(|index| index.0).sum(),
             acceptances: self.outcome.counters.get(Counter::Accepted),
             highest_applied: self.stable_applied_indexes().max().unwrap_or(Index::ZERO),
-            last_index: nodes.map(|node| node.status().last).max().unwrap_or(Index::ZERO),
+            last_index: nodes.map(|node| node.status().last_index).max().unwrap_or(Index::ZERO),
         }
     }
 
     /// The limit on the number of events up to the current simulated time.
     pub(super) fn events_max(&self) -> u64 {
-        EVENTS_BASE + self.now().since(Time::ZERO).0 / 1_000_000_000 * EVENTS_PER_SECOND
+        BASE_EVENT_LIMIT + self.now().since(Time::ZERO).0 / 1_000_000_000 * EVENTS_PER_SECOND
     }
 
     /// Describes the work that did not finish in time.

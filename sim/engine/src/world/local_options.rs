@@ -22,7 +22,7 @@ impl World {
         let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
         let options = &mut config.options;
         let defaults = Options::default();
-        let mut coins = self.coins(id, 0);
+        let mut coins = self.coin_flips(id, 0);
         // `iosdb-embed` enables this check for an embedded service too.
         options.check_replay |= self.system_under_test.is_some();
         // These options vary only near the scenario's values, because the oracles' bounds rely on those values, and
@@ -48,14 +48,14 @@ impl World {
     pub fn gateway_limits_of(&self, id: NodeId) -> GatewayLimits {
         let mut limits = self.scenario.cluster.gateway_limits;
         let defaults = GatewayLimits::default();
-        let mut coins = self.coins(id, 1);
+        let mut coins = self.coin_flips(id, 1);
         mix!(coins, limits, defaults: unread_bytes_max, watch_credit_bytes, fragment_bytes, refresh_batch_max,
             ended_watches_max, work_per_turn, output_bytes_max, calls_max, inbox_bytes_max, reply_bytes_max);
         limits
     }
 
     /// Coin flips for the member's current process. They are all false unless the scenario has `varied`.
-    fn coins(&self, id: NodeId, purpose: u64) -> impl Iterator<Item = bool> + use<> {
+    fn coin_flips(&self, id: NodeId, purpose: u64) -> impl Iterator<Item = bool> + use<> {
         let key = [id.0.into(), self.processes[usize::from(id.0)].incarnation.into(), purpose];
         let bits = if self.scenario.cluster.is_varied { self.choose.u64(Stream::Options, &key) } else { 0 };
         (0..u64::BITS).map(move |bit| bits >> bit & 1 == 1)

@@ -9,14 +9,14 @@ use crate::{
     choice::Stream,
     oracles::{
         callers::{anonymous_caller, caller_of, certified_caller, user_of},
-        view::OPERATOR,
+        view::OPERATOR_CONNECTION,
     },
 };
 use iosdb_core::{Caller, ConnectionId, Input, message::Body};
 use iosdb_store::auth::{Allow, AuthRequest, ROOT};
 
 /// The administrator's setup requests. Each is repeated whenever its effect has been undone.
-pub const SETUP: [AuthRequest<'_>; 11] = [
+pub const AUTH_SETUP_REQUESTS: [AuthRequest<'_>; 11] = [
     AuthRequest::AddUser { name: ROOT, password: None },
     AuthRequest::GrantRole { user: ROOT, role: ROOT },
     AuthRequest::AddUser { name: "ada", password: Some("first") },
@@ -41,7 +41,7 @@ impl World {
         let Input::Client { connection, request } = input else { return };
         request.caller = match (self.scenario.workload.users, &request.body) {
             (false, Body::Write { session, sequence, .. }) => caller_of(*session, *sequence).clone(),
-            (true, _) if *connection == OPERATOR => certified_caller(0),
+            (true, _) if *connection == OPERATOR_CONNECTION => certified_caller(0),
             (true, _) if !connection.is_local() => self.log_in(*connection),
             _ => return,
         };
@@ -58,8 +58,8 @@ impl World {
             _ if client_id == 0 => certified_caller(client_id),
             (0..5, _) => certified_caller(client_id),
             (5, _) => anonymous_caller,
-            (6, _) | (_, None) => anonymous_caller.rejected(),
-            (_, Some(user)) => anonymous_caller.logged_in(name, user.version).expect("the name is valid"),
+            (6, _) | (_, None) => anonymous_caller.with_rejected_credentials(),
+            (_, Some(user)) => anonymous_caller.with_login(name, user.version).expect("the name is valid"),
         };
         self.connections[connection.0 as usize].caller.get_or_insert_with(log_in).clone()
     }

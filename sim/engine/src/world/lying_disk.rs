@@ -12,7 +12,7 @@
 
 use super::{
     World,
-    event_queue::Class,
+    event_queue::SchedulingClass,
     process::Process,
     scheduled::Scheduled,
     trace_event::{FaultText, TraceEvent},
@@ -45,15 +45,15 @@ impl World {
     /// Makes a disk start to lie about syncs, if rule 5 of the fault budget allows it.
     pub(super) fn start_lying(&mut self, id: NodeId) -> bool {
         let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
-        let has_copy = self.processes[usize::from(id.0)].copied_in.is_some();
+        let has_copy = self.processes[usize::from(id.0)].incarnation_at_copy.is_some();
         let is_survivable =
             self.budget.may_lose_data_undetected(id) && self.ghost().is_incarnation_durable(id, incarnation);
         if has_copy || !is_survivable && !self.scenario.cluster.is_unsafe {
-            self.outcome.counters.count(Counter::LiesRefused);
+            self.outcome.counters.count(Counter::FalseSyncsOverBudget);
             return false;
         }
-        self.begin_lie(id);
-        self.describe(id, || FaultText {
+        self.begin_lying(id);
+        self.trace_member_fault(id, || FaultText {
             label: "disk lies",
             trace: "disk begins to lie about its syncs".into(),
             explanation: format!("{id}'s disk starts to report syncs that it does not perform."),
@@ -61,7 +61,7 @@ impl World {
         true
     }
 
-    fn begin_lie(&mut self, id: NodeId) {
+    fn begin_lying(&mut self, id: NodeId) {
         self.processes[usize::from(id.0)].disk.start_lying();
         self.budget.record_lie_start(id);
         self.ghost().save_rollback_point(id);
@@ -75,12 +75,12 @@ impl World {
             .incarnation_for_rollback(id)
             .is_some_and(|incarnation| self.ghost().is_incarnation_durable(id, incarnation))
         {
-            self.begin_lie(id);
+            self.begin_lying(id);
         }
     }
 
     /// Ends a lie. Returns whether the writes since the start of the lie are lost. Only a power loss can lose them.
-    pub(super) fn end_lie(&mut self, id: NodeId, is_power_loss: bool) -> bool {
+    pub(super) fn end_lying(&mut self, id: NodeId, is_power_loss: bool) -> bool {
         let position = usize::from(id.0);
         if !self.processes[position].disk.is_lying() {
             return false;
@@ -103,11 +103,11 @@ impl World {
             return false;
         }
         let process = &mut self.processes[usize::from(id.0)];
-        process.disk.copy();
-        process.copied_in = Some(incarnation);
+        process.disk.save_copy();
+        process.incarnation_at_copy = Some(incarnation);
         self.budget.record_copy(id);
         self.ghost().save_rollback_point(id);
-        self.describe(id, || FaultText {
+        self.trace_member_fault(id, || FaultText {
             label: "disk copied",
             trace: "disk is copied".into(),
             explanation: format!("A copy of {id}'s data directory is taken."),
@@ -126,7 +126,7 @@ impl World {
     /// Replaces the contents of a disk with the copy, if rules 5 and 6 of the fault budget allow it.
     pub(super) fn restore_disk(&mut self, id: NodeId) -> bool {
         let position = usize::from(id.0);
-        let Process { copied_in, disk_version, .. } = &self.processes[position];
+        let Process { incarnation_at_copy: copied_in, disk_version, .. } = &self.processes[position];
         let Some(copied_in) = copied_in.filter(|_| *disk_version == DiskVersion::Current) else { return false };
         let undetected = self.scenario.cluster.is_unsafe
             || self.ghost().is_incarnation_durable(id, copied_in)
@@ -138,10 +138,10 @@ impl World {
             && self.has_peer_evidence(id)
             && self.peers_saw_incarnation(id, next);
         if !undetected && !will_be_rejected {
-            self.outcome.counters.count(Counter::CopiesRefused);
+            self.outcome.counters.count(Counter::OldCopiesOverBudget);
             return false;
         }
-        if !self.crash(id, true, Some(RESTART_DELAY)) {
+        if !self.crash_member(id, true, Some(RESTART_DELAY)) {
             let incarnation = self.processes[position].incarnation;
             self.schedule_after(Some(RESTART_DELAY), Scheduled::Start { node: id, incarnation });
         }
@@ -152,8 +152,8 @@ impl World {
             (true, false) => DiskVersion::Current,
         };
         let process = &mut self.processes[position];
-        process.disk.restore();
-        process.copied_in = None;
+        process.disk.restore_copy();
+        process.incarnation_at_copy = None;
         process.disk_version = disk_version;
         self.budget.record_restore(id, undetected);
         self.ghost().resolve_rollback(id, undetected);
@@ -165,7 +165,7 @@ impl World {
         } else {
             Counter::OldCopiesDetectable
         });
-        self.describe(id, || FaultText {
+        self.trace_member_fault(id, || FaultText {
             label: "old copy",
             trace: "disk holds an old copy".into(),
             explanation: format!("The old copy replaces the contents of {id}'s disk."),
@@ -181,7 +181,7 @@ impl World {
             if let Some(incarnation) = other.links[usize::from(id.0)] {
                 let node = (other.id, other.incarnation);
                 let peer = (id, incarnation);
-                self.queue.put(now, Class::Ready, Scheduled::Link { node, peer, up: false });
+                self.queue.put(now, SchedulingClass::Ready, Scheduled::LinkChanged { node, peer, up: false });
             }
         }
     }
@@ -203,7 +203,7 @@ impl World {
         let may_hit = |target| !matches!(target, Target::Node(other) if other != id);
         self.scenario.disk.has_syncs
             && !self.scenario.plan.iter().any(|line| match &line.action {
-                Action::Lie(lie) => may_hit(lie.node) && !self.scenario.cluster.is_unsafe,
+                Action::FakeSyncs(lie) => may_hit(lie.node) && !self.scenario.cluster.is_unsafe,
                 Action::CopyDisk(copy) => {
                     may_hit(copy.node) && !self.scenario.cluster.is_unsafe && self.budget.is_stable_machine(id)
                 }
@@ -217,7 +217,7 @@ impl World {
         self.processes[usize::from(id.0)].disk_version = DiskVersion::Rejected;
         self.outcome.counters.count(Counter::OldCopiesRejected);
         self.trace(TraceEvent::Crashed { node: id, lost_power: false });
-        self.stop(id, false, Some(RESTART_DELAY));
+        self.terminate_process(id, false, Some(RESTART_DELAY));
     }
 
     /// Whether every other running member has seen `incarnation` of member `id`, or a later one.
@@ -250,7 +250,7 @@ impl World {
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;
             if id != starting && self.is_old_copy(id) {
-                self.crash(id, true, None);
+                self.crash_member(id, true, None);
             }
         }
     }

@@ -102,7 +102,7 @@ use crate::{
 use audit::PendingChecks;
 use change_log::ChangeLog;
 use client::{OperationRecord, SimClient, SimConnection};
-use event_queue::{Class, EventQueue};
+use event_queue::{EventQueue, SchedulingClass};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
 use iosdb_core::{Addresses, Nanos, NodeConfig, NodeId, Time, wire::Encoder};
@@ -147,7 +147,7 @@ pub struct World {
     script: script::Script,
     /// The first violation of an unsafe run that is not visible to clients. The run continues, in order to show the
     /// effect on clients.
-    unseen_violation: Option<Violation>,
+    client_invisible_violation: Option<Violation>,
     pub processes: Vec<Process>,
     pub clients: Vec<SimClient>,
     pub connections: Vec<SimConnection>,
@@ -202,7 +202,7 @@ impl World {
     }
 
     /// Runs a scenario and calls `on_event` with `listener` for every trace event. Returns `listener` and the outcome.
-    pub fn listen<L: 'static>(
+    pub fn run_with_listener<L: 'static>(
         &mut self,
         scenario: &Scenario,
         listener: L,
@@ -222,14 +222,14 @@ impl World {
     pub fn run(&mut self, scenario: &Scenario) -> Outcome {
         let panic_payload = catch_unwind(AssertUnwindSafe(|| {
             self.reset(scenario);
-            self.begin();
+            self.begin_run();
             if scenario.is_lifecycle {
                 return self.run_fleet();
             }
             self.run_to_end();
             if self.outcome.violation.is_none() && !self.is_recording_only() {
-                self.emit(Kind::Ended);
-                self.rebuild();
+                self.emit(Kind::RunEnded);
+                self.check_rebuild();
                 self.for_each_workload(|workload, world| workload.finish(world));
                 self.audit_at_end();
             }
@@ -279,7 +279,7 @@ impl World {
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
         self.liveness = LivenessState::default();
-        self.unseen_violation = None;
+        self.client_invisible_violation = None;
         self.queue.clear();
         self.network.reset(scenario);
         self.transit = Transit::default();
@@ -307,13 +307,13 @@ impl World {
             ..Outcome::default()
         };
         self.outcome.coverage.record_settings(scenario);
-        let corrupts_frames = scenario.network.damage > 0 || scenario.client_network.damage > 0;
+        let corrupts_frames = scenario.network.corruption > 0 || scenario.client_network.corruption > 0;
         let encodes = corrupts_frames || self.choose.chance(ENCODE_PPM, Stream::Sample, &[1]);
         self.transit.encoder = (encodes && !self.is_recording_only()).then(Encoder::default);
     }
 
     /// Formats the disks and schedules everything that is known beforehand.
-    fn begin(&mut self) {
+    fn begin_run(&mut self) {
         let configuration = self.scenario.cluster.configuration().expect("the scenario has been checked");
         let mut options = self.scenario.cluster.options.clone();
         // In the simulator, the address of a member is its name.
@@ -330,18 +330,22 @@ impl World {
         }
         self.budget.reset(&self.scenario);
         if !self.scenario.is_lifecycle {
-            self.format(&configuration);
+            self.format_disks(&configuration);
         }
         let options = iosdb_core::Options { level: iosdb_core::SYNTHETIC_FEATURE_LEVEL, ..options };
         self.config = Some(NodeConfig { node: NodeId(0), configuration, options });
         for (position, line) in self.scenario.plan.iter().enumerate() {
             if let Condition::At(at) = line.condition {
-                self.queue.put(at, Class::Ready, Scheduled::Line { line: position, triggering_node: None });
+                self.queue.put(
+                    at,
+                    SchedulingClass::Ready,
+                    Scheduled::PlanLine { line: position, triggering_node: None },
+                );
             }
         }
         for node in self.scenario.cluster.initial_members() {
-            let start = self.choose.between(0, 10_000_000, Stream::Start, &[u64::from(node.0)]);
-            self.queue.put(Time(start), Class::Ready, Scheduled::Start { node, incarnation: 0 });
+            let start = self.choose.between(0, 10_000_000, Stream::StartTime, &[u64::from(node.0)]);
+            self.queue.put(Time(start), SchedulingClass::Ready, Scheduled::Start { node, incarnation: 0 });
         }
         if self.scenario.is_lifecycle {
             return self.begin_script();
@@ -368,9 +372,9 @@ impl World {
                     self.audit_if_due();
                 }
                 None => {
-                    self.queue.skip_to(until);
+                    self.queue.advance_to(until);
                     let is_prolonged = self.script.is_active && self.on_script_deadline();
-                    if !is_prolonged && !self.next_phase() {
+                    if !is_prolonged && !self.advance_phase() {
                         break;
                     }
                 }
@@ -378,7 +382,7 @@ impl World {
             if let Some(violation) = self.ghost.as_ref().and_then(Ghost::violation) {
                 if !self.scenario.cluster.is_unsafe {
                     self.outcome.violation = Some(violation.clone());
-                } else if self.unseen_violation.is_none() {
+                } else if self.client_invisible_violation.is_none() {
                     self.report_violation(violation.oracle, violation.text.clone());
                 }
             }
@@ -394,7 +398,7 @@ impl World {
                 Phase::Silence(_) if self.poll_repair() => self.end_silence(),
                 Phase::Liveness(_) if !self.liveness.calm.is_running() && self.poll_liveness_phase() => {
                     self.emit(Kind::WorkDone(&self.progress()));
-                    if !self.begin_calm() {
+                    if !self.begin_calm_phase() {
                         break;
                     }
                 }
@@ -413,7 +417,7 @@ impl World {
     }
 
     /// The duration of `count` election timeouts.
-    pub fn timeouts(&self, count: u64) -> Nanos {
+    pub fn election_timeouts(&self, count: u64) -> Nanos {
         self.scenario.cluster.options.election_timeout.times(count)
     }
 
@@ -423,9 +427,9 @@ impl World {
         let time = self.now();
         let is_seen_by_clients = matches!(oracle, Oracle::Assertion | Oracle::Linearizability | Oracle::Lock);
         if self.scenario.cluster.is_unsafe && !is_seen_by_clients {
-            if self.unseen_violation.is_none() {
+            if self.client_invisible_violation.is_none() {
                 self.trace(TraceEvent::Remark(format!("The first rule breaks ({oracle}): {text}.")));
-                self.unseen_violation = Some(Violation { oracle, time, text });
+                self.client_invisible_violation = Some(Violation { oracle, time, text });
             }
         } else if self.scenario.refinement != Refinement::Only || oracle == Oracle::Assertion {
             self.outcome.violation.get_or_insert(Violation { oracle, time, text });
@@ -443,7 +447,7 @@ impl World {
 
     fn finish(&mut self) -> Outcome {
         let mut outcome = std::mem::take(&mut self.outcome);
-        outcome.violation = outcome.violation.or(self.unseen_violation.take());
+        outcome.violation = outcome.violation.or(self.client_invisible_violation.take());
         if let Some(violation) = outcome.violation.as_ref().filter(|_| self.is_traced()) {
             self.trace(TraceEvent::Violated(violation.clone()));
         }

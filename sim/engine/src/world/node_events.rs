@@ -18,7 +18,7 @@ impl World {
         }
         match node_event {
             NodeEvent::Proposed { recovered: true, .. } => self.outcome.counters.count(Counter::Recovered),
-            NodeEvent::SteppedDown { why: StepDown::Transferred, .. } => {
+            NodeEvent::SteppedDown { reason: StepDown::Transferred, .. } => {
                 self.outcome.counters.count(Counter::Transfers)
             }
             NodeEvent::QuorumReadConfirmed { high, commit_index } if high > commit_index => {
@@ -47,17 +47,17 @@ pub(super) fn counter_of(node_event: &NodeEvent) -> Option<Counter> {
         | NodeEvent::Admin { .. }
         | NodeEvent::Audit { .. }
         | NodeEvent::AuditedRead { .. }
-        | NodeEvent::Timed { .. }
-        | NodeEvent::Resized { .. }
+        | NodeEvent::TimeOfDayBatch { .. }
+        | NodeEvent::CapacitiesBatch { .. }
         | NodeEvent::Denied { .. }
         | NodeEvent::StateDiffers { .. } => {
             return None;
         }
         NodeEvent::Shed => Counter::Shed,
-        NodeEvent::Whole => Counter::IncompleteLogsRepaired,
+        NodeEvent::LogRepaired => Counter::IncompleteLogsRepaired,
         NodeEvent::DiskFull { .. } => Counter::DiskFullErrors,
-        NodeEvent::LinkRejected { .. } => Counter::LinksRefused,
-        NodeEvent::Ignored(Ignored::Leased) => Counter::PromisesRefusedByLease,
+        NodeEvent::LinkRejected { .. } => Counter::LinksRejected,
+        NodeEvent::Ignored(Ignored::Leased) => Counter::PromisesRejectedByLease,
         NodeEvent::Ignored(_) => Counter::Ignored,
         NodeEvent::PreVoteStarted { .. } => Counter::PreVotes,
         NodeEvent::Candidate { .. } => Counter::Candidacies,

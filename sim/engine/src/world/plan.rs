@@ -2,7 +2,7 @@
 //!
 //! Each line of the plan has a condition and an action, and acts at most once. This module keeps the lines that wait
 //! for a protocol event or for the end of a client's operation. Lines that wait for a point in time are items of the
-//! event queue instead. Most events trigger nothing, so [`Plan::wants`] rules them out with a single bit test.
+//! event queue instead. Most events trigger nothing, so [`Plan::wants_event`] rules them out with a single bit test.
 
 use crate::scenario::{Condition, EventKind, Line, NodeSelector, Trigger};
 use iosdb_core::{Index, NodeId, View};
@@ -56,7 +56,7 @@ impl Plan {
                 Condition::After { client, operation } => self.after_operations.push((*client, *operation, position)),
             }
         }
-        self.update_wanted();
+        self.update_wanted_kinds();
     }
 
     /// Drops all waiting lines.
@@ -66,9 +66,9 @@ impl Plan {
 
     /// Whether this kind of event is recorded or a line waits for it. `before` selects the lines that act before the
     /// event, rather than after it.
-    pub fn wants(&self, kind: EventKind, before: bool) -> bool {
+    pub fn wants_event(&self, kind: EventKind, before: bool) -> bool {
         let wanted_kinds = self.wanted_kinds[usize::from(before)];
-        wanted_kinds != 0 && wanted_kinds & bit(kind) != 0
+        wanted_kinds != 0 && wanted_kinds & kind_bit(kind) != 0
     }
 
     /// The lines that this event triggers, in plan order. `before` selects the lines that act before the event takes
@@ -93,7 +93,7 @@ impl Plan {
             !fires
         });
         if !lines.is_empty() {
-            self.update_wanted();
+            self.update_wanted_kinds();
         }
         lines
     }
@@ -106,11 +106,11 @@ impl Plan {
         fired.into_iter().map(|after| after.2).collect()
     }
 
-    fn update_wanted(&mut self) {
+    fn update_wanted_kinds(&mut self) {
         // Events are recorded before they take effect.
         self.wanted_kinds = [0, self.recorded_kinds];
         for WaitingLine { trigger, .. } in &self.waiting {
-            self.wanted_kinds[usize::from(trigger.before)] |= bit(trigger.event);
+            self.wanted_kinds[usize::from(trigger.before)] |= kind_bit(trigger.event);
         }
     }
 }
@@ -129,7 +129,7 @@ fn matches(trigger: &Trigger, event: &ProtocolEvent, is_leader: bool) -> bool {
 }
 
 /// The bit of one event kind.
-fn bit(kind: EventKind) -> u128 {
+fn kind_bit(kind: EventKind) -> u128 {
     1 << kind.position()
 }
 
@@ -157,8 +157,8 @@ mod tests {
             &[line_on(NodeSelector::Any, event, 2, false), line_on(NodeSelector::Node(NodeId(1)), event, 1, true)],
             false,
         );
-        assert!(plan.wants(event, false) && plan.wants(event, true));
-        assert!(!plan.wants(EventKind::Receives(MessageKind::Accept), false));
+        assert!(plan.wants_event(event, false) && plan.wants_event(event, true));
+        assert!(!plan.wants_event(EventKind::Receives(MessageKind::Accept), false));
         let mut fired = |node, before| {
             plan.trigger(&accept(node), false, before).into_iter().map(|(line, _)| line).collect::<Vec<_>>()
         };
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(fired(1, true), [1]);
         assert_eq!(fired(1, false), [0]);
         assert!(fired(1, false).is_empty());
-        assert!(!plan.wants(event, false) && !plan.wants(event, true));
+        assert!(!plan.wants_event(event, false) && !plan.wants_event(event, true));
     }
 
     #[test]
@@ -177,11 +177,11 @@ mod tests {
         plan.reset(&[line_on(NodeSelector::Any, event, 1, false)], true);
         assert_eq!(plan.trigger(&accept(0), false, false).len(), 1);
         assert!(
-            plan.wants(event, true) && plan.wants(EventKind::Outputs, true),
+            plan.wants_event(event, true) && plan.wants_event(EventKind::Outputs, true),
             "recorded events stay wanted after the last trigger has fired"
         );
         plan.clear();
-        assert!(!plan.wants(event, true) && !plan.wants(EventKind::Outputs, true));
+        assert!(!plan.wants_event(event, true) && !plan.wants_event(EventKind::Outputs, true));
     }
 
     #[test]

@@ -28,10 +28,10 @@ pub struct Process {
     /// The number of times that the member has been started.
     pub incarnation: IncarnationNumber,
     /// For each start, the last message that was sent before it.
-    pub starts: Vec<MessageId>,
+    pub last_message_before_start: Vec<MessageId>,
     /// The highest feature level that the member's binary supports
     /// (see `core/node/src/configuration/feature_level.rs`).
-    pub level: u32,
+    pub max_feature_level: u32,
     /// Whether the next start runs the old binary. `None` until an `upgrade` or `downgrade` line has decided that.
     pub has_old_binary: Option<bool>,
     /// Whether the process is paused.
@@ -42,9 +42,9 @@ pub struct Process {
     /// of `disk`.
     pub device_reads: Vec<(OpId, FileId, u64, u64)>,
     /// Scheduled events that are held back until the pause ends.
-    pub deferred: Vec<Scheduled>,
+    pub deferred_events: Vec<Scheduled>,
     /// The view that the member leads, according to its own trace events.
-    pub leading: Option<View>,
+    pub led_view: Option<View>,
     /// For each peer: the peer's incarnation if the link to it is up.
     pub links: Vec<Option<IncarnationNumber>>,
     /// When the member last handed over its leadership.
@@ -67,11 +67,11 @@ pub struct Process {
     /// connections close.
     pub is_powered_off: bool,
     /// The drift of the member's clock: how much faster than true time it runs, in parts per million.
-    pub skew: i64,
+    pub clock_skew_ppm: i64,
     /// For each peer, the latest incarnation that this member has seen.
     pub peer_incarnations: Vec<Incarnation>,
     /// The incarnation during which a copy of the member's data directory was taken, if there is a copy.
-    pub copied_in: Option<Incarnation>,
+    pub incarnation_at_copy: Option<Incarnation>,
     /// Whether the member's disk is current or is an old copy.
     pub disk_version: DiskVersion,
     /// Whether the machine is a spare: its disk is not formatted yet, or its member was removed and has stopped.
@@ -93,7 +93,7 @@ pub struct Impairment {
     /// restart, or `None` for no restart.
     pub pending_disk_error: Option<Option<Nanos>>,
     /// Additional latency of every disk operation.
-    pub slow_disk: Nanos,
+    pub extra_disk_latency: Nanos,
     /// Bytes per second on each link to or from another member; 0 for the usual bandwidth.
     pub bandwidth: u64,
     /// Bytes per second of the disk; 0 for the usual throughput.
@@ -105,7 +105,7 @@ pub struct Impairment {
     /// Whether the member reports wrong hashes of its state.
     pub reports_wrong_hashes: bool,
     /// How far the machine's time of day is ahead, in nanoseconds.
-    pub date_error_ns: i64,
+    pub wall_clock_error_ns: i64,
 }
 
 impl Process {
@@ -113,18 +113,18 @@ impl Process {
     pub fn new(id: NodeId, peers: usize) -> Self {
         Self {
             id,
-            level: iosdb_core::SYNTHETIC_FEATURE_LEVEL,
+            max_feature_level: iosdb_core::SYNTHETIC_FEATURE_LEVEL,
             has_old_binary: None,
             node: None,
             disk: SimDisk::default(),
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),
             incarnation: 0,
-            starts: Vec::new(),
+            last_message_before_start: Vec::new(),
             paused: false,
             has_flipped_bit: false,
             device_reads: Vec::new(),
-            deferred: Vec::new(),
-            leading: None,
+            deferred_events: Vec::new(),
+            led_view: None,
             handed_over_at: None,
             links: vec![None; peers],
             deadline: None,
@@ -134,9 +134,9 @@ impl Process {
             restart_after_disk_error: None,
             restart_after_stop: None,
             is_powered_off: true,
-            skew: 0,
+            clock_skew_ppm: 0,
             peer_incarnations: vec![Incarnation::default(); peers],
-            copied_in: None,
+            incarnation_at_copy: None,
             disk_version: DiskVersion::Current,
             is_spare: false,
             has_joined: false,
@@ -150,7 +150,7 @@ impl Process {
     /// Resets the member to a machine that has never run, and keeps its allocations.
     pub fn reset(&mut self, peers: usize) {
         let mut disk = std::mem::take(&mut self.disk);
-        let mut deferred = std::mem::take(&mut self.deferred);
+        let mut deferred = std::mem::take(&mut self.deferred_events);
         let mut links = std::mem::take(&mut self.links);
         let mut peer_incarnations = std::mem::take(&mut self.peer_incarnations);
         disk.clear();
@@ -159,7 +159,7 @@ impl Process {
         links.resize(peers, None);
         peer_incarnations.clear();
         peer_incarnations.resize(peers, Incarnation::default());
-        *self = Process { disk, deferred, links, peer_incarnations, ..Process::new(self.id, 0) };
+        *self = Process { disk, deferred_events: deferred, links, peer_incarnations, ..Process::new(self.id, 0) };
     }
 
     /// Completes `op` and returns its result, if it is one of `device_reads`.
@@ -171,7 +171,7 @@ impl Process {
 
     /// This member's latest incarnation at the time when `message` was sent. The sender may be anyone.
     pub fn incarnation_at(&self, message: MessageId) -> IncarnationNumber {
-        self.starts.partition_point(|last| last.0 < message.0) as IncarnationNumber
+        self.last_message_before_start.partition_point(|last| last.0 < message.0) as IncarnationNumber
     }
 
     /// Whether a node runs here, paused or not.

@@ -43,7 +43,7 @@ impl World {
     /// Whether this run includes the rebuild check. Runs in which a disk might lose records undetectably are excluded.
     fn has_rebuild_check(&self) -> bool {
         self.choose.chance(REBUILD_PPM, Stream::Sample, &[3])
-            && !self.plan_has_action(|action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_)))
+            && !self.plan_has_action(|action| matches!(action, Action::FakeSyncs(_) | Action::RestoreDisk(_)))
     }
 
     fn plan_has_action(&self, is_wanted: impl Fn(&Action) -> bool) -> bool {
@@ -65,11 +65,11 @@ impl World {
     /// by then every stable member (one whose faults have ended) has the whole log, so a recovery has little to decide.
     pub(super) fn rebuild_during_faults(&mut self) {
         if self.phase == Phase::Safety && self.outcome.events <= REBUILD_EVENTS_MAX {
-            self.rebuild();
+            self.check_rebuild();
         }
     }
 
-    pub(super) fn rebuild(&mut self) {
+    pub(super) fn check_rebuild(&mut self) {
         // The guarantees of a recovery depend on the fault budget, which an unsafe run ignores.
         if self.scenario.cluster.is_unsafe {
             return;
@@ -105,14 +105,16 @@ impl World {
     pub(super) fn rebuild_without_lost_zone(&mut self) {
         let Some(zone) = self.oracles.survival.unrecovered.take() else { return };
         let is_corrupted = self.plan_has_action(|action| {
-            action.empties_disk() || matches!(action, Action::Rot(_) | Action::Lie(_) | Action::RestoreDisk(_))
+            action.empties_disk() || matches!(action, Action::BitRot(_) | Action::FakeSyncs(_) | Action::RestoreDisk(_))
         });
         if is_corrupted || self.scenario.cluster.is_unsafe || self.phase != Phase::Safety || !self.is_bootstrapped() {
             return;
         }
         let machines: NodeSet = self.processes.iter().map(|process| process.id).collect();
         match self.recover_from(machines.difference(zone)) {
-            Ok((readable, applied)) => self.emit(Kind::RebuiltWithout { lost: machines.difference(readable), applied }),
+            Ok((readable, applied)) => {
+                self.emit(Kind::RebuiltAfterZoneLoss { lost: machines.difference(readable), applied })
+            }
             Err(problem) => self.report_violation(Oracle::Recovery, format!("without {zone}: {problem}")),
         }
     }
@@ -124,7 +126,7 @@ impl World {
         let (mut recovery, readable) = self.read_disks(disks.collect::<Result<_, Inconsistency>>()?)?;
         self.compare_batches(&mut recovery)?;
 
-        let is_corrupted = self.plan_has_action(|action| matches!(action, Action::Rot(_)));
+        let is_corrupted = self.plan_has_action(|action| matches!(action, Action::BitRot(_)));
         // Only disks that can vote count towards the quorum. During the faults, a stable member might not know of the
         // bootstrap yet, or might have a new disk that cannot vote yet.
         let voters = match self.phase {
@@ -166,8 +168,8 @@ impl World {
         let choose = self.choose;
         let mut disk = self.processes[usize::from(id.0)].disk.clone();
         if choose.chance(500_000, Stream::Sample, &[5, self.outcome.events]) {
-            disk.crash_power(|unsynced| {
-                let is_lost = choose.chance(500_000, Stream::WriteEffect, &Self::unsynced_key(id, unsynced));
+            disk.simulate_power_loss(|unsynced| {
+                let is_lost = choose.chance(500_000, Stream::WriteEffect, &Self::unsynced_write_rng_key(id, unsynced));
                 if is_lost { Persistence::Lost } else { Persistence::Kept }
             });
         } else {
@@ -228,7 +230,7 @@ impl World {
         let epoch = self.ghost().epochs().last_range();
         let others = epoch.spec.members.iter().copied().filter(|id| !sealed.contains(*id)).collect();
         audit::require(
-            has_changes || !epoch.quorums.phase2(others),
+            has_changes || !epoch.quorums.is_phase2_quorum(others),
             "a recovery is complete, but the old cluster can still commit",
         )
     }
@@ -236,7 +238,7 @@ impl World {
     /// Declares all missing disks lost, as `--accept-loss` does. The result may have batches that were never chosen.
     fn accept_loss(&mut self, recovery: &mut Recovery<AnyService>) -> AuditResult {
         self.outcome.coverage.insert(CoveragePoint::RebuiltWithLoss);
-        recovery.declare_lost(recovery.missing());
+        recovery.declare_lost(recovery.missing_voters());
         while let Some((index, digest)) = recovery.execute_next() {
             audit::require(self.ghost().was_proposed(index, digest), "a recovery with loss continues after a gap")?;
         }

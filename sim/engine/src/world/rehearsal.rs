@@ -11,12 +11,12 @@ struct Write<'a> {
     zone: &'a String,
     began: Time,
     /// When the write was acknowledged; `None` if it never was.
-    done: Option<Time>,
+    acknowledged_at: Option<Time>,
     /// When the client next received an acknowledgement, for this write or for a later one.
-    served: Time,
+    next_ack_at: Time,
 }
 
-fn milliseconds(time: Nanos) -> String {
+fn format_milliseconds(time: Nanos) -> String {
     match (time.0 + 50_000) / 100_000 {
         tenths @ 0..100 => format!("{}.{} ms", tenths / 10, tenths % 10),
         tenths => format!("{} ms", (tenths + 5) / 10),
@@ -25,10 +25,10 @@ fn milliseconds(time: Nanos) -> String {
 
 /// Describes the median latency in each zone, the fastest first. `None` if no write both began and was acknowledged in
 /// the period.
-fn latencies(writes: &[&Write<'_>], from: Time, until: Time) -> Option<String> {
+fn describe_latencies(writes: &[&Write<'_>], from: Time, until: Time) -> Option<String> {
     let mut times: BTreeMap<&String, Vec<Nanos>> = BTreeMap::new();
     for write in writes.iter().filter(|write| write.began >= from) {
-        if let Some(done) = write.done.filter(|done| *done <= until) {
+        if let Some(done) = write.acknowledged_at.filter(|done| *done <= until) {
             times.entry(write.zone).or_default().push(done.since(write.began));
         }
     }
@@ -38,16 +38,17 @@ fn latencies(writes: &[&Write<'_>], from: Time, until: Time) -> Option<String> {
     };
     let mut medians: Vec<_> = times.into_iter().map(|(zone, times)| (median(times), zone)).collect();
     medians.sort_unstable();
-    let parts: Vec<String> = medians.iter().map(|(time, zone)| format!("{} in {zone}", milliseconds(*time))).collect();
+    let parts: Vec<String> =
+        medians.iter().map(|(time, zone)| format!("{} in {zone}", format_milliseconds(*time))).collect();
     (!parts.is_empty()).then(|| format!("a write takes {}", parts.join(", ")))
 }
 
 /// Describes the longest wait and the latencies in a period. The text begins with `prefix` if any write was
 /// acknowledged.
-fn period(writes: &[&Write<'_>], from: Time, until: Time, prefix: &str) -> String {
-    let waits = writes.iter().filter(|write| write.began < until && write.served > from);
-    let longest = waits.map(|write| write.served.min(until).since(write.began.max(from))).max();
-    match (latencies(writes, from, until), longest.map(milliseconds)) {
+fn describe_period(writes: &[&Write<'_>], from: Time, until: Time, prefix: &str) -> String {
+    let waits = writes.iter().filter(|write| write.began < until && write.next_ack_at > from);
+    let longest = waits.map(|write| write.next_ack_at.min(until).since(write.began.max(from))).max();
+    match (describe_latencies(writes, from, until), longest.map(format_milliseconds)) {
         (Some(latencies), Some(longest)) => format!("{prefix}longest wait {longest}; {latencies}"),
         (None, Some(longest)) => format!("stops: no write is done in {longest}"),
         (_, None) => "no client of another zone writes".to_owned(),
@@ -62,17 +63,18 @@ impl World {
         let losses = &self.oracles.survival.losses;
         let end = self.now();
         // Ignore losses after the last write, such as the crash that the liveness phase injects.
-        let losses: Vec<_> = losses.iter().filter(|loss| writes.iter().any(|write| write.served > loss.from)).collect();
+        let losses: Vec<_> =
+            losses.iter().filter(|loss| writes.iter().any(|write| write.next_ack_at > loss.from)).collect();
         let next_loss = |after: usize| losses.get(after).map_or(end, |loss| loss.from);
-        let at_first = latencies(&all, Time::ZERO, next_loss(0));
+        let at_first = describe_latencies(&all, Time::ZERO, next_loss(0));
         let mut rows = Vec::from_iter(at_first.map(|text| ("at first".to_owned(), text)));
         for (position, loss) in losses.iter().enumerate() {
             let others: Vec<_> = writes.iter().filter(|write| *write.zone != loss.zone).collect();
             let until = loss.until.unwrap_or(end);
             let next = next_loss(position + 1);
-            rows.push((format!("lose {}", loss.zone), period(&others, loss.from, until, "goes on; ")));
+            rows.push((format!("lose {}", loss.zone), describe_period(&others, loss.from, until, "goes on; ")));
             if until < next && others.iter().any(|write| write.began > until) {
-                rows.push((format!("{} returns", loss.zone), period(&others, until, next, "")));
+                rows.push((format!("{} returns", loss.zone), describe_period(&others, until, next, "")));
             }
         }
         let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
@@ -89,7 +91,12 @@ impl World {
                 let done = ended.filter(|_| matches!(operation.outcome, Outcome::Done { .. }));
                 let next = served.entry(record.client).or_insert(ended.unwrap_or(self.now()));
                 *next = done.unwrap_or(*next);
-                writes.push(Write { zone, began: Time(operation.began.time), done, served: *next });
+                writes.push(Write {
+                    zone,
+                    began: Time(operation.began.time),
+                    acknowledged_at: done,
+                    next_ack_at: *next,
+                });
             }
         }
         writes

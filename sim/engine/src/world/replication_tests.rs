@@ -22,11 +22,11 @@ fn scenario(settings: &str, fault: &str) -> Scenario {
 fn copies_from_the_leader(settings: &str) -> f64 {
     let mut world = World::default();
     world.reset(&scenario(&format!("members=9 {settings}"), ""));
-    world.begin();
+    world.begin_run();
     let mut bytes = 0;
     while let Some(item) = world.queue.take(Time(world.scenario.run.0)) {
         if let Scheduled::Deliver { from, message, .. } = &item
-            && world.resolve(Target::Leader, None) == Some(*from)
+            && world.resolve_target(Target::Leader, None) == Some(*from)
         {
             bytes += message_bytes(message);
         }
@@ -42,11 +42,11 @@ fn longest_put(fault: &str) -> Nanos {
     let record = |(began, latencies): &mut (BTreeMap<u8, Time>, Vec<Nanos>), now: Time, event: &TraceEvent| match event
     {
         TraceEvent::OperationBegan { client, .. } => _ = began.insert(*client, now),
-        TraceEvent::OperationEnded { client, why: None, .. } => latencies.push(now.since(began[client])),
+        TraceEvent::OperationEnded { client, reason: None, .. } => latencies.push(now.since(began[client])),
         _ => {}
     };
     let scenario = scenario("members=5 delegate=4", fault);
-    let ((_, latencies), outcome) = World::default().listen(&scenario, Default::default(), record);
+    let ((_, latencies), outcome) = World::default().run_with_listener(&scenario, Default::default(), record);
     assert_eq!((outcome.violation, latencies.len()), (None, PUTS));
     assert!(outcome.fired.iter().all(|fired| *fired));
     latencies.into_iter().skip(PUTS / 2).max().unwrap()

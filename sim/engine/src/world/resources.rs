@@ -6,11 +6,11 @@
 //!
 //! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
 
-use super::{World, bulk_queue::BulkQueue, event_queue::Class, scheduled::Scheduled};
+use super::{World, bulk_queue::BulkQueue, event_queue::SchedulingClass, scheduled::Scheduled};
 use crate::{
     oracles::Kind,
     outcome::Counter,
-    rate::{bytes_in, limits_resources, lowest_rate, time_for},
+    rate::{bytes_transferred_in, limits_resources, lowest_rate, time_to_transfer},
     scenario::Scenario,
 };
 use iosdb_core::{
@@ -95,31 +95,31 @@ impl World {
         let nodes = self.scenario.cluster.nodes;
         let settings = if link.0.max(link.1) < nodes { &self.scenario.network } else { &self.scenario.client_network };
         let drained_at = self.resources.links[usize::from(link.0) * self.resources.endpoints + usize::from(link.1)];
-        let buffered_bytes = bytes_in(drained_at.since(now), rate);
+        let buffered_bytes = bytes_transferred_in(drained_at.since(now), rate);
         let capacity = settings.buffer;
         if buffered_bytes > capacity {
-            self.overflow(link, buffered_bytes, capacity);
+            self.record_overflow(link, buffered_bytes, capacity);
             return None;
         }
         Some(self.reserve_link_time(link, bytes))
     }
 
     /// Counts a frame that does not fit into the send buffer of a link.
-    pub(super) fn overflow(&mut self, link: (u8, u8), queued_bytes: u64, budget: u64) {
+    pub(super) fn record_overflow(&mut self, link: (u8, u8), queued_bytes: u64, budget: u64) {
         self.outcome.counters.count(Counter::MessagesOverflowed);
-        self.emit(Kind::Overflowed { link, queued_bytes, budget });
+        self.emit(Kind::SendBufferOverflowed { link, queued_bytes, budget });
     }
 
     /// Like [`World::buffer_frame`], but without the limit of the send buffer. Used for bulk queues, which limit their
     /// own bytes in flight.
     pub(super) fn reserve_link_time(&mut self, link: (u8, u8), bytes: u64) -> Time {
         let now = self.now();
-        let transfer_time = time_for(bytes, self.bandwidth(link));
+        let transfer_time = time_to_transfer(bytes, self.bandwidth(link));
         let drained_at =
             &mut self.resources.links[usize::from(link.0) * self.resources.endpoints + usize::from(link.1)];
         *drained_at = now.max(*drained_at) + transfer_time;
         let drained_at = *drained_at;
-        self.emit(Kind::Buffered { link, drained_at });
+        self.emit(Kind::FrameBuffered { link, drained_at });
         drained_at
     }
 
@@ -140,7 +140,7 @@ impl World {
             let is_snapshot = matches!(action.file(), FileId::Snapshot(_));
             if bytes > 0 {
                 transferred_at =
-                    transferred_at.max(self.resources.disks[position]) + time_for(bytes, self.throughput(id));
+                    transferred_at.max(self.resources.disks[position]) + time_to_transfer(bytes, self.throughput(id));
                 self.resources.disks[position] = transferred_at;
                 self.emit(Kind::DiskQueued { id, delay: transferred_at.since(self.now()) });
             }
@@ -149,7 +149,7 @@ impl World {
             }
         }
         let node = (id, self.processes[position].incarnation);
-        self.queue.put(transferred_at + latency, Class::Ready, Scheduled::DiskDone { node, op });
+        self.queue.put(transferred_at + latency, SchedulingClass::Ready, Scheduled::DiskDone { node, op });
     }
 
     /// Queues a message for a member's processor. The node gets the message once the processing time has passed.
@@ -163,7 +163,7 @@ impl World {
             Scheduled::Request { request, .. } => request_bytes(request),
             _ => 0,
         };
-        let cost = self.scenario.processor.message + time_for(bytes, self.scenario.processor.throughput);
+        let cost = self.scenario.processor.message + time_to_transfer(bytes, self.scenario.processor.throughput);
         let inbox = &mut self.resources.processors[usize::from(to.0)];
         let virtual_now = inbox.current.as_ref().map_or(Nanos::ZERO, |(finish, _)| *finish);
         let virtual_finish = inbox.finish_times.entry(from).or_insert(virtual_now);
@@ -171,17 +171,17 @@ impl World {
         inbox.arrivals += 1;
         inbox.waiting.insert((*virtual_finish, inbox.arrivals), (cost, item));
         if inbox.current.is_none() {
-            self.process_next(to);
+            self.process_next_message(to);
         }
     }
 
-    fn process_next(&mut self, id: NodeId) {
+    fn process_next_message(&mut self, id: NodeId) {
         let inbox = &mut self.resources.processors[usize::from(id.0)];
         let Some(((finish, _), (cost, item))) = inbox.waiting.pop_first() else { return inbox.finish_times.clear() };
         inbox.current = Some((finish, item));
         self.schedule_after(
             Some(cost),
-            Scheduled::Processed { node: (id, self.processes[usize::from(id.0)].incarnation) },
+            Scheduled::CpuDone { node: (id, self.processes[usize::from(id.0)].incarnation) },
         );
     }
 
@@ -191,7 +191,7 @@ impl World {
             .current
             .take()
             .expect("a processor that finishes has a message in progress");
-        self.process_next(id);
+        self.process_next_message(id);
         self.deliver_to_member(id, item);
     }
 

@@ -59,7 +59,7 @@ pub enum Scheduled {
         by_client: bool,
     },
     /// A member learns that its link to a peer has come up or gone down.
-    Link {
+    LinkChanged {
         /// The member that is notified, and its incarnation.
         node: (NodeId, IncarnationNumber),
         /// The peer and its incarnation.
@@ -71,7 +71,7 @@ pub enum Scheduled {
     /// A member's timer fires.
     Timer { node: NodeId },
     /// A member's simulated CPU has finished processing a message.
-    Processed {
+    CpuDone {
         /// The member and its incarnation.
         node: (NodeId, IncarnationNumber),
     },
@@ -113,7 +113,7 @@ pub enum Scheduled {
     /// The clone of a member sends its `Hello` to the other members again.
     CloneHello { node: NodeId },
     /// A line of the fault plan is executed.
-    Line {
+    PlanLine {
         /// The line's position in the plan.
         line: usize,
         /// The node whose event triggered the line. A scenario refers to that node with the keyword `it`.
@@ -146,7 +146,9 @@ impl Scheduled {
             }
             Scheduled::ConnectionBroken { connection } => (6, connection.0, 0),
             Scheduled::ClientClosed { connection, .. } => (7, connection.0, 0),
-            Scheduled::Link { node, peer, up } => (8, u64::from(node.0.0) << 8 | u64::from(peer.0.0), u64::from(*up)),
+            Scheduled::LinkChanged { node, peer, up } => {
+                (8, u64::from(node.0.0) << 8 | u64::from(peer.0.0), u64::from(*up))
+            }
             Scheduled::EndOfIteration { node } => (9, u64::from(node.0), 0),
             Scheduled::Timer { node } => (10, u64::from(node.0), 0),
             Scheduled::DiskDone { node, op } => (11, u64::from(node.0.0), op.0),
@@ -160,9 +162,9 @@ impl Scheduled {
             Scheduled::BulkQueueSignal(signal) => {
                 (26, u64::from(signal.direction.0.0), u64::from(signal.direction.1.0))
             }
-            Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
+            Scheduled::CpuDone { node } => (25, u64::from(node.0.0), 0),
             Scheduled::FinalOperation { client } => (17, u64::from(*client), 0),
-            Scheduled::Line { line, triggering_node } => {
+            Scheduled::PlanLine { line, triggering_node } => {
                 (15, *line as u64, triggering_node.map_or(0, |node| u64::from(node.0) + 1))
             }
             Scheduled::Start { .. } | Scheduled::Fault { .. } => (16, 0, 0),
@@ -180,7 +182,7 @@ impl Scheduled {
             Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
                 Input::ClientClosed { connection }
             }
-            Scheduled::Link { peer, up, .. } => Input::Link { peer: peer.0, up },
+            Scheduled::LinkChanged { peer, up, .. } => Input::Link { peer: peer.0, up },
             Scheduled::DiskReported { op, result, .. } => Input::Disk { op, result },
             Scheduled::DiskBlocked { blocked, .. } => Input::DiskBlocked { blocked },
             Scheduled::EndOfIteration { .. } | Scheduled::Timer { .. } => Input::Wake,

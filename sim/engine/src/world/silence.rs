@@ -43,7 +43,8 @@ impl World {
     pub(super) fn crash_once_more(&mut self) {
         let stable = self.budget.stable_members();
         let sample = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);
-        let leader = self.resolve(Target::Leader, None).filter(|leader| stable.contains(*leader) && sample(1, 0) == 0);
+        let leader =
+            self.resolve_target(Target::Leader, None).filter(|leader| stable.contains(*leader) && sample(1, 0) == 0);
         let random_member = stable
             .iter()
             .nth(sample(stable.len() as u64 - 1, 1) as usize)
@@ -71,6 +72,6 @@ impl World {
         if self.is_traced() {
             self.trace(TraceEvent::Crashed { node, lost_power: power });
         }
-        self.stop(node, power, restart_after);
+        self.terminate_process(node, power, restart_after);
     }
 }

@@ -6,7 +6,7 @@
 use super::{trace_event::MessageId, workload::WorldEvent, *};
 use crate::{
     choice::mix,
-    generator::{Profile, tests::runnable},
+    generator::{Profile, tests::runnable_scenario},
     scenario::{Cluster, Liveness, Workload, fields::Record},
 };
 use iosdb_core::{
@@ -62,7 +62,7 @@ fn reused_world_is_deterministic() {
 fn reused_world_is_deterministic_in_many_seeds() {
     let mut world = World::default();
     for seed in 0..6 {
-        let scenario = runnable(Profile::Service, seed);
+        let scenario = runnable_scenario(Profile::Service, seed);
         let first = run(&scenario);
         assert_eq!(first, world.run(&scenario), "seed {seed} in a reused world");
     }
@@ -87,7 +87,7 @@ fn tracing_does_not_change_the_run_and_accounts_for_messages() {
 #[ignore = "nightly"]
 fn trace_of_faulty_runs_is_ordered_and_does_not_change_them() {
     for seed in 0..12 {
-        let scenario = runnable(Profile::Service, seed);
+        let scenario = runnable_scenario(Profile::Service, seed);
         let (traced, trace) = trace_of(&scenario);
         assert_eq!(traced, run(&scenario), "seed {seed}");
         let mut sent = std::collections::BTreeSet::new();
@@ -108,7 +108,7 @@ fn trace_of_faulty_runs_is_ordered_and_does_not_change_them() {
 /// Runs a scenario and collects its trace.
 fn trace_of(scenario: &Scenario) -> (Outcome, Vec<TraceEvent>) {
     let (trace, outcome) =
-        World::default().listen(scenario, Vec::new(), |all, _, event: &TraceEvent| all.push(event.clone()));
+        World::default().run_with_listener(scenario, Vec::new(), |all, _, event: &TraceEvent| all.push(event.clone()));
     (outcome, trace)
 }
 
@@ -141,17 +141,17 @@ fn check(lines: &str, counters: &[(Counter, u64)]) -> Outcome {
 
 #[test]
 fn crash_between_outputs_drops_the_remaining_outputs() {
-    use Counter::{CrashesMidStep, CrashesPower, Restarts};
+    use Counter::{CrashesMidStep, PowerLosses, Restarts};
     let before = "before any sends Accept nth=1 crash it power for=50ms";
-    check(before, &[(CrashesPower, 1), (CrashesMidStep, 1), (Restarts, 1)]);
+    check(before, &[(PowerLosses, 1), (CrashesMidStep, 1), (Restarts, 1)]);
     check("when any receives Accept nth=3 crash it power for=50ms", &[(CrashesMidStep, 1), (Restarts, 1)]);
 }
 
 #[test]
 fn each_kind_of_fault_is_injected_and_counted() {
     use Counter::*;
-    check("at 1200ms crash leader process for=100ms", &[(CrashesProcess, 1), (Restarts, 1)]);
-    check("at 1200ms crash all power for=10ms", &[(CrashesPower, 3), (Restarts, 3)]);
+    check("at 1200ms crash leader process for=100ms", &[(ProcessCrashes, 1), (Restarts, 1)]);
+    check("at 1200ms crash all power for=10ms", &[(PowerLosses, 3), (Restarts, 3)]);
     check("at 1200ms pause leader for=600ms", &[(Pauses, 1)]);
     check("at 1200ms pause n1 for=10ms times=3 gap=5ms", &[(Pauses, 3)]);
     check("at 1200ms isolate leader for=600ms", &[(Partitions, 1)]);
@@ -189,7 +189,8 @@ fn a_clogged_link_delivers_in_order_as_soon_as_the_clog_ends() {
     let mut delivered = Vec::new();
     let scenario = text.parse().unwrap();
     let (events, outcome) =
-        World::default().listen(&scenario, Vec::new(), |all, time, event: &TraceEvent| all.push((time, event.clone())));
+        World::default()
+            .run_with_listener(&scenario, Vec::new(), |all, time, event: &TraceEvent| all.push((time, event.clone())));
     assert_eq!(outcome.violation, None);
     for (time, event) in events {
         match event {
@@ -203,7 +204,7 @@ fn a_clogged_link_delivers_in_order_as_soon_as_the_clog_ends() {
         }
     }
     assert!(delivered.len() > 3, "{delivered:?}");
-    assert_eq!(outcome.counters.get(Counter::MessagesStuck), stuck.len() as u64);
+    assert_eq!(outcome.counters.get(Counter::MessagesClogged), stuck.len() as u64);
     let on_link = |messages: &[MessageId], link| -> Vec<MessageId> {
         let link_of = |message_id: &MessageId| {
             sent.iter().find(|(id, _)| id == message_id).expect("every delivered message was sent").1
@@ -217,10 +218,10 @@ fn a_clogged_link_delivers_in_order_as_soon_as_the_clog_ends() {
 
 #[test]
 fn a_clog_holds_messages_until_a_heal_or_the_end_of_the_safety_phase() {
-    let baseline = check("at 1200ms heal", &[(Counter::MessagesStuck, 0)]);
+    let baseline = check("at 1200ms heal", &[(Counter::MessagesClogged, 0)]);
     let healed = check("at 1200ms clog n0>n1 n1>n0\nat 1300ms heal", &[(Counter::LinksClogged, 1)]);
     let unhealed = check("at 1200ms clog n0>n1 n1>n0", &[(Counter::LinksClogged, 1)]);
-    let stuck = |outcome: &Outcome| outcome.counters.get(Counter::MessagesStuck);
+    let stuck = |outcome: &Outcome| outcome.counters.get(Counter::MessagesClogged);
     assert!(0 < stuck(&healed) && stuck(&healed) < stuck(&unhealed));
     assert_ne!(baseline.digest, healed.digest);
 }
@@ -267,32 +268,32 @@ fn a_clock_jump_in_a_one_member_cluster_moves_log_time_and_expires_sessions() {
 fn corrupt_record_is_detected_at_restart_and_repaired_from_peers() {
     use Counter::*;
     let lines = "at 1500ms rot n1 body index=2 bit\nat 1501ms crash n1 power for=50ms";
-    check(lines, &[(RotBody, 1), (CorruptEntriesFound, 1), (EntriesRepaired, 1)]);
+    check(lines, &[(BitRotInBody, 1), (CorruptEntriesFound, 1), (EntriesRepaired, 1)]);
     let lines =
         "at 1500ms rot n1 body index=2 whole\nat 1500ms rot n1 slot index=2 whole\nat 1501ms crash n1 power for=50ms";
-    check(lines, &[(RotBody, 1), (RotSlot, 1), (IncompleteLogsFound, 1), (IncompleteLogsRepaired, 1)]);
+    check(lines, &[(BitRotInBody, 1), (BitRotInSlot, 1), (IncompleteLogsFound, 1), (IncompleteLogsRepaired, 1)]);
 }
 
 #[test]
 fn misdirected_writes_and_unreadable_sectors_are_detected() {
     use Counter::*;
     let lines = "at 1500ms rot n1 body index=2 misdirected\nat 1501ms crash n1 power for=50ms";
-    check(lines, &[(RotBody, 1), (CorruptEntriesFound, 1), (EntriesRepaired, 1)]);
+    check(lines, &[(BitRotInBody, 1), (CorruptEntriesFound, 1), (EntriesRepaired, 1)]);
     let lines = "at 1500ms rot n1 body index=2 unreadable\nat 1501ms crash n1 power for=50ms";
-    let outcome = check(lines, &[(RotBody, 1), (IncompleteLogsFound, 0)]);
+    let outcome = check(lines, &[(BitRotInBody, 1), (IncompleteLogsFound, 0)]);
     let found = outcome.counters.get(CorruptEntriesFound);
     let repaired = outcome.counters.get(EntriesRepaired);
     assert!(found > 1 && repaired == found, "a sector holds more than one record");
     let lines = "at 1500ms rot n1 identity unreadable\nat 1501ms crash n1 power for=50ms";
-    check(lines, &[(RotIdentity, 1), (OpensRefused, 0), (Restarts, 1)]);
+    check(lines, &[(BitRotInIdentity, 1), (StartsFailedByCorruption, 0), (Restarts, 1)]);
 }
 
 #[test]
 fn a_completely_corrupted_log_file_is_repaired_from_peers() {
-    use Counter::{IncompleteLogsFound, IncompleteLogsRepaired, RotSegment};
+    use Counter::{BitRotInSegment, IncompleteLogsFound, IncompleteLogsRepaired};
     for corruption in ["whole", "zero", "unreadable"] {
         let lines = format!("at 1200ms rot n1 segment {corruption}\nat 1210ms crash n1 process for=50ms");
-        check(&lines, &[(RotSegment, 1), (IncompleteLogsFound, 1), (IncompleteLogsRepaired, 1)]);
+        check(&lines, &[(BitRotInSegment, 1), (IncompleteLogsFound, 1), (IncompleteLogsRepaired, 1)]);
     }
 }
 
@@ -306,16 +307,16 @@ fn a_log_file_that_is_readable_again_needs_no_second_repair() {
 
 #[test]
 fn an_old_copy_is_rejected_once_peers_have_seen_a_later_incarnation() {
-    use Counter::{CopiesRefused, OldCopiesDetectable, OldCopiesRejected, OpensRefused};
+    use Counter::{OldCopiesDetectable, OldCopiesOverBudget, OldCopiesRejected, StartsFailedByCorruption};
     let liveness = "liveness core=n0,n1 within=20s";
     let copy = "at 1200ms copy n2";
     let restarts = ["at 1300ms crash n2 process for=10ms", "at 1450ms crash n2 power for=10ms"];
     let restore = "at 1600ms restore n2";
     let lines = [liveness, copy, restarts[0], restarts[1], restore].join("\n");
-    check(&lines, &[(OldCopiesDetectable, 1), (OldCopiesRejected, 1), (OpensRefused, 1)]);
+    check(&lines, &[(OldCopiesDetectable, 1), (OldCopiesRejected, 1), (StartsFailedByCorruption, 1)]);
     // After one restart, the copy reuses the latest incarnation. Only its token differs.
     let lines = [liveness, copy, restarts[0], restore].join("\n");
-    check(&lines, &[(CopiesRefused, 0), (OldCopiesRejected, 1), (OpensRefused, 1)]);
+    check(&lines, &[(OldCopiesOverBudget, 0), (OldCopiesRejected, 1), (StartsFailedByCorruption, 1)]);
 }
 
 #[test]
@@ -331,9 +332,9 @@ fn no_disk_is_lost_before_the_first_promise_is_durable() {
 #[test]
 fn detects_start_from_rejected_old_copy() {
     let (mut world, n0) = started_world();
-    world.stop(n0, false, None);
+    world.terminate_process(n0, false, None);
     world.processes[0].disk_version = lying_disk::DiskVersion::Rejected;
-    world.start(n0);
+    world.start_member(n0);
     assert_eq!(violated_oracle(&world), Some(Oracle::Health));
 }
 
@@ -373,7 +374,7 @@ fn a_full_disk_still_accepts_writes_to_allocated_space() {
 fn detects_missed_liveness_deadline() {
     // The stable members are healed, but their links cannot deliver a reply in so short a time.
     let mut scenario = fault_free_scenario();
-    scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::micros(10) };
+    scenario.liveness = Liveness::StableMembers { nodes: Vec::new(), within: Nanos::micros(10) };
     let violation = run(&scenario).violation.expect("the deadline is too short for any answer");
     assert_eq!(violation.oracle, Oracle::Liveness);
 }
@@ -387,7 +388,7 @@ fn detects_stable_members_that_do_not_converge() {
     assert!(world.poll_liveness_phase());
     lose_member_state(&mut world);
     assert!(!world.poll_liveness_phase());
-    world.next_phase();
+    world.advance_phase();
     assert_eq!(violated_oracle(&world), Some(Oracle::Liveness));
 }
 
@@ -404,14 +405,14 @@ fn detects_repairs_that_are_still_pending_after_the_silent_phase() {
         assert_eq!(world.run(&fault_free_scenario()).violation, None);
         world.phase = Phase::Silence(world.now());
         change(&mut world);
-        world.next_phase();
+        world.advance_phase();
         (world.oracles.repairs.are_done(), violated_oracle(&world))
     };
     assert!(after_silence(|_| {}).0);
     assert_eq!(after_silence(lose_member_state), (false, Some(Oracle::Liveness)));
     // The sessions live for a minute. If the silent phase is long, they must have expired by its end.
     let (repaired, oracle) = after_silence(|world| {
-        world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(3600) }
+        world.scenario.liveness = Liveness::StableMembers { nodes: Vec::new(), within: Nanos::secs(3600) }
     });
     assert_eq!((repaired, oracle), (false, Some(Oracle::Liveness)));
 }
@@ -420,15 +421,15 @@ fn detects_repairs_that_are_still_pending_after_the_silent_phase() {
 fn detects_unrestorable_backup() {
     let (mut world, id) = started_world();
     world.workloads.reset(&"workload archive=1s".parse().unwrap());
-    world.notify(WorldEvent::Inspected(id));
+    world.notify_workloads(WorldEvent::Inspected(id));
     let tag = crate::workloads::backups::FIRST_TAG + 1;
     let meta = SnapshotMeta { index: Index(9), state_hash: 7, log_hash: 0, block: 64, length: 3, checksum: 0 };
     let snapshot = Some(Box::new(DurableSnapshot { meta, revision: Revision(1) }));
     let response = &ClientResponse::Snapshot { tag, snapshot, written: 0 };
-    world.notify(WorldEvent::SnapshotResponse { id, response });
+    world.notify_workloads(WorldEvent::SnapshotResponse { id, response });
     assert_eq!(violated_oracle(&world), None);
     let response = &ClientResponse::SnapshotBlock { tag, payload: bytes::Bytes::from_static(b"bad") };
-    world.notify(WorldEvent::SnapshotResponse { id, response });
+    world.notify_workloads(WorldEvent::SnapshotResponse { id, response });
     assert_eq!(violated_oracle(&world), Some(Oracle::Restore));
 }
 
@@ -436,8 +437,8 @@ fn detects_unrestorable_backup() {
 fn started_world() -> (World, NodeId) {
     let mut world = World::default();
     world.reset(&fault_free_scenario());
-    world.begin();
-    world.start(NodeId(0));
+    world.begin_run();
+    world.start_member(NodeId(0));
     assert_eq!(world.outcome.violation, None);
     (world, NodeId(0))
 }
@@ -455,11 +456,11 @@ fn only_a_disk_error_justifies_fencing() {
     {
         let (mut world, n0) = started_world();
         world.processes[0].restart_after_disk_error = has_disk_failed.then_some(None);
-        assert!(!world.perform(n0, world.processes[0].incarnation, Output::Fence(fault)));
+        assert!(!world.perform_node_output(n0, world.processes[0].incarnation, Output::Fence(fault)));
         assert_eq!(violated_oracle(&world), expected);
     }
     let (mut world, n0) = started_world();
-    world.perform(n0, world.processes[0].incarnation, Output::Stopped);
+    world.perform_node_output(n0, world.processes[0].incarnation, Output::Stopped);
     assert_eq!(violated_oracle(&world), Some(Oracle::Health));
 }
 
@@ -467,11 +468,11 @@ fn only_a_disk_error_justifies_fencing() {
 fn node_opens_with_one_corrupted_identity_slot_but_not_with_six() {
     for (slots, expected) in [(1, None), (6, Some(Oracle::Health))] {
         let (mut world, n0) = started_world();
-        world.stop(n0, false, None);
+        world.terminate_process(n0, false, None);
         for slot in 0..slots {
             assert!(world.processes[0].disk.corrupt(FileId::Identity, slot * 4096, &[0xff; 4096]));
         }
-        world.start(n0);
+        world.start_member(n0);
         assert_eq!(violated_oracle(&world), expected);
     }
 }
@@ -482,29 +483,29 @@ fn detects_failed_encoding_round_trip() {
     for (disks, expected) in [(3, None), (1 << 20, Some(Oracle::Encoding))] {
         let (mut world, n0) = started_world();
         world.transit.encoder = Some(Encoder::default());
-        let nonce = DataDirectoryId(u128::MAX);
+        let directory_id = DataDirectoryId(u128::MAX);
         let incarnation = Incarnation(1);
-        let bootstrapped = Some((ClusterId(1), vec![nonce; disks]));
+        let bootstrapped = Some((ClusterId(1), vec![directory_id; disks]));
         let hello = Hello {
-            levels: (1, 1),
+            feature_levels: (1, 1),
             node: n0,
-            nonce,
+            directory_id,
             incarnation,
             bootstrapped,
-            complete: false,
-            genesis: 1,
-            answer: true,
+            is_bootstrap_complete: false,
+            genesis_hash: 1,
+            wants_reply: true,
             capacity: None,
             lineage: Default::default(),
-            recovered: iosdb_core::RecoveredVotes::NONE,
+            recovered_votes: iosdb_core::RecoveredVotes::NONE,
             prefix: Default::default(),
             has_syncs: true,
             addresses: None,
-            program: None,
+            binary: None,
         };
         let to = NodeSet::only(NodeId(1));
         let message = PeerMessage::Hello(Box::new(hello));
-        world.perform(n0, world.processes[0].incarnation, Output::Send { to, message });
+        world.perform_node_output(n0, world.processes[0].incarnation, Output::Send { to, message });
         assert_eq!(violated_oracle(&world), expected);
         assert_eq!(world.outcome.checks.get(Oracle::Encoding), 1);
     }
@@ -531,7 +532,7 @@ fn messages_of_clients_are_encoded_and_decoded_too() {
         };
         let (mut world, (n0, incarnation), connection) = connected();
         let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: payload.clone() };
-        world.perform(n0, incarnation, Output::Reply { connection, response });
+        world.perform_node_output(n0, incarnation, Output::Reply { connection, response });
         assert_eq!((violated_oracle(&world), world.outcome.checks.get(Oracle::Encoding)), (expected, 1));
         let (mut world, _, connection) = connected();
         world.send_request(connection, ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload }));
@@ -560,10 +561,10 @@ fn members_reconnect_after_corrupted_frames() {
     let (outcome, trace) = trace_of(&scenario);
     assert_eq!(outcome.violation, None);
     let count = |wanted: fn(&TraceEvent) -> bool| trace.iter().filter(|event| wanted(event)).count();
-    let corrupted = count(|event| matches!(event, TraceEvent::Lost { why: trace_event::Loss::Corrupted, .. }));
-    assert_eq!(outcome.counters.get(Counter::FramesDamaged), corrupted as u64);
+    let corrupted = count(|event| matches!(event, TraceEvent::Lost { reason: trace_event::Loss::Corrupted, .. }));
+    assert_eq!(outcome.counters.get(Counter::FramesCorrupted), corrupted as u64);
     assert!(corrupted > 20, "{corrupted} frames");
-    assert!(count(|event| matches!(event, TraceEvent::Link { up: false, .. })) > 10, "links break");
+    assert!(count(|event| matches!(event, TraceEvent::LinkChanged { up: false, .. })) > 10, "links break");
     assert!(count(|event| matches!(event, TraceEvent::ConnectionBroken { .. })) > 0, "connections break");
     assert!(outcome.counters.get(Counter::Replied) > 200, "clients reconnect and get answers");
 }
@@ -575,7 +576,7 @@ fn swarm_seeds_inject_every_kind_of_fault() {
     let mut world = World::default();
     let mut never_injected = Vec::new();
     for seed in 0..2000 {
-        let outcome = world.run(&runnable(Profile::Service, seed));
+        let outcome = world.run(&runnable_scenario(Profile::Service, seed));
         assert_eq!(outcome.violation, None, "seed {seed}");
         counters.merge(&outcome.counters);
         let faults = counters.iter().filter(|(counter, _)| counter.kind() == crate::outcome::CounterKind::Fault);
@@ -593,17 +594,17 @@ fn swarm_seeds_inject_every_kind_of_fault() {
 #[ignore = "nightly"]
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
-    let mut scenarios = (0..20_000).map(|seed| runnable(Profile::Service, seed));
+    let mut scenarios = (0..20_000).map(|seed| runnable_scenario(Profile::Service, seed));
     for nodes in 1..=7_u8 {
         let pairs = (1..=nodes).flat_map(|q2| (nodes + 1 - q2..=nodes).map(move |q1| (q2, q1)));
         for (q2, q1) in pairs {
             let with_pair = |mut scenario: Scenario| {
-                let Liveness::Core { within, .. } = scenario.liveness else { return None };
+                let Liveness::StableMembers { within, .. } = scenario.liveness else { return None };
                 let weights = vec![1; usize::from(nodes)];
                 let phase2 = u32::from(q2);
                 let phase1 = u32::from(q1);
                 scenario.cluster.quorum = QuorumSpec::Weighted { weights, phase2, phase1 };
-                scenario.liveness = Liveness::Core { nodes: Vec::new(), within };
+                scenario.liveness = Liveness::StableMembers { nodes: Vec::new(), within };
                 // Readers have no weight, so the pair does not fit a scenario that has any.
                 let has_size = (scenario.cluster.nodes, scenario.cluster.spares) == (nodes, 0);
                 (has_size && crate::scenario::check::first_error(&scenario).is_none()).then_some(scenario)
@@ -679,7 +680,7 @@ fn runs_refine_the_proved_model_and_the_refinement_check_does_not_change_them_in
 
 fn check_refinement(profile: Profile, seeds: u64) {
     for seed in 0..seeds {
-        let scenario = runnable(profile, seed);
+        let scenario = runnable_scenario(profile, seed);
         let checked = run(&format!("{scenario}refinement on\n").parse().unwrap());
         assert_eq!((checked.violation, checked.digest), (None, run(&scenario).digest), "seed {seed}");
         // A disk that is rolled back ends the check early.
@@ -695,7 +696,7 @@ fn check_refinement(profile: Profile, seeds: u64) {
 fn a_send_buffer_drains_at_the_bandwidth_and_reports_an_overflow() {
     let mut world = World::default();
     world.reset(&"ios-scenario 1\nnetwork bandwidth=100000 buffer=50000\nat 3s load\nrun 4s\n".parse().unwrap());
-    world.begin();
+    world.begin_run();
     assert_eq!((world.buffer_frame((0, 1), 60_000), violated_oracle(&world)), (Some(Time(600_000_000)), None));
     assert_eq!((world.buffer_frame((0, 1), 1), violated_oracle(&world)), (None, Some(Oracle::Memory)));
 }

@@ -137,9 +137,11 @@ impl World {
         for extent in journal::extents(*file, writes) {
             match extent.fact {
                 Fact::Accepted { view, index, digest } => {
-                    recorder.update(id, index, digest, |entry| entry.view = Some(view.to_string()));
+                    recorder.update_entry(id, index, digest, |entry| entry.view = Some(view.to_string()));
                 }
-                Fact::Committed { index, digest } => recorder.update(id, index, digest, |entry| entry.committed = true),
+                Fact::Committed { index, digest } => {
+                    recorder.update_entry(id, index, digest, |entry| entry.committed = true)
+                }
                 _ => continue,
             }
             recorder.member(id).unsynced.push((*file, extent));
@@ -188,8 +190,8 @@ impl Recorder {
     }
 
     /// Changes the entry at an index. If the log has another batch there, or none, starts with a new entry.
-    fn update(&mut self, id: NodeId, index: Index, digest: Digest, change: impl FnOnce(&mut Entry)) {
-        let batch = name_of(digest);
+    fn update_entry(&mut self, id: NodeId, index: Index, digest: Digest, change: impl FnOnce(&mut Entry)) {
+        let batch = batch_name(digest);
         let old = self.member(id).log.get(&index).filter(|entry| entry.batch == batch);
         let mut entry = old.cloned().unwrap_or(Entry { batch, ..Entry::default() });
         change(&mut entry);
@@ -202,7 +204,7 @@ impl Recorder {
     fn on_node_event(&mut self, id: NodeId, node_event: &NodeEvent) {
         match *node_event {
             NodeEvent::Committed { index, digest, .. } | NodeEvent::Applied { index, digest, .. } => {
-                self.update(id, index, digest, |entry| entry.committed = true);
+                self.update_entry(id, index, digest, |entry| entry.committed = true);
             }
             NodeEvent::SnapshotTaken { index, .. } | NodeEvent::Installed { index, .. } => {
                 self.push(id, Part::Snapshot(index.0))
@@ -223,8 +225,8 @@ impl Recorder {
             let stored = disk.read_durable(file, extent.offset, extent.length as usize);
             if !journal::facts(file, &[(extent.offset, stored.into())]).contains(&extent.fact) {
                 self.member(*id).unsynced.push((file, extent));
-            } else if self.member(*id).log.get(&index).is_some_and(|entry| entry.batch == name_of(digest)) {
-                self.update(*id, index, digest, |entry| entry.durable = true);
+            } else if self.member(*id).log.get(&index).is_some_and(|entry| entry.batch == batch_name(digest)) {
+                self.update_entry(*id, index, digest, |entry| entry.durable = true);
             }
         }
     }
@@ -246,9 +248,9 @@ impl Recorder {
         for recovered_entry in entries {
             let Some((view, batch)) = recovered_entry.accepted else { continue };
             let was_known =
-                missing.remove(&recovered_entry.index).is_some_and(|old| old.batch == name_of(batch.digest()));
+                missing.remove(&recovered_entry.index).is_some_and(|old| old.batch == batch_name(batch.digest()));
             self.describe(&batch);
-            self.update(*id, recovered_entry.index, batch.digest(), |entry| {
+            self.update_entry(*id, recovered_entry.index, batch.digest(), |entry| {
                 entry.durable |= has_lost_power || !was_known;
                 entry.committed = recovered_entry.committed;
                 if !recovered_entry.committed {
@@ -274,7 +276,7 @@ impl Recorder {
             Command::KeepAlive { .. } => "(keep session)".to_string(),
             Command::Close { .. } => "(end session)".to_string(),
         };
-        self.timeline.batches.entry(name_of(batch.digest())).or_insert_with(|| {
+        self.timeline.batches.entry(batch_name(batch.digest())).or_insert_with(|| {
             let mut texts: Vec<String> = batch.commands().take(LISTED_MAX).map(describe).collect();
             if texts.is_empty() {
                 texts.push(format!("({batch})"));
@@ -286,7 +288,7 @@ impl Recorder {
     }
 }
 
-fn name_of(digest: Digest) -> String {
+fn batch_name(digest: Digest) -> String {
     format!("{:016x}", digest.0)
 }
 
@@ -295,12 +297,17 @@ fn keys_of(service: &AnyService) -> BTreeMap<String, String> {
         AnyService::Store(store) => {
             let rest =
                 (store.len() > LISTED_MAX).then(|| ("… more keys".into(), (store.len() - LISTED_MAX).to_string()));
-            store.iter().take(LISTED_MAX).map(|pair| (escaped(pair.key), escaped(pair.value))).chain(rest).collect()
+            store
+                .iter()
+                .take(LISTED_MAX)
+                .map(|pair| (escape_and_shorten(pair.key), escape_and_shorten(pair.value)))
+                .chain(rest)
+                .collect()
         }
         AnyService::Other(other) => [("state".into(), shortened(&format!("{other:?}"), TEXT_CHARS_MAX))].into(),
     }
 }
 
-fn escaped(bytes: &[u8]) -> String {
+fn escape_and_shorten(bytes: &[u8]) -> String {
     shortened(&bytes[..bytes.len().min(VALUE_CHARS_MAX + 1)].escape_ascii().to_string(), VALUE_CHARS_MAX)
 }

@@ -6,7 +6,7 @@ use super::{
     process::DEFERRED_MAX,
     scheduled::{IncarnationNumber, Scheduled},
     timeline::Recorder,
-    trace_event::{DiskWork, Listener, Loss, MessageId, Origin, TraceEvent},
+    trace_event::{DiskOperationKind, Listener, Loss, MessageId, Origin, TraceEvent},
 };
 use crate::{
     describe::{reply_text, request_text},
@@ -82,15 +82,15 @@ impl World {
         text: String,
     ) {
         let copies = arrivals.iter().count() as u8;
-        let loss = match arrivals.full {
+        let loss = match arrivals.is_link_full {
             true => Loss::LinkFull,
             false if self.network.is_blocked(from, to) => Loss::CutOff,
             false => Loss::Dropped,
         };
         self.trace(TraceEvent::Sent { message_id, from: self.endpoint(from), to: self.endpoint(to), fields, text });
         match copies {
-            _ if arrivals.corruption.is_some() => self.trace(TraceEvent::Lost { message_id, why: Loss::Corrupted }),
-            0 => self.trace(TraceEvent::Lost { message_id, why: loss }),
+            _ if arrivals.corruption.is_some() => self.trace(TraceEvent::Lost { message_id, reason: Loss::Corrupted }),
+            0 => self.trace(TraceEvent::Lost { message_id, reason: loss }),
             1 => {}
             copies => self.trace(TraceEvent::Duplicated { message_id, copies }),
         }
@@ -99,7 +99,7 @@ impl World {
     #[cold]
     pub(super) fn trace_loss(&mut self, item: &Scheduled, loss: Loss) {
         if let Some(message_id) = message_id_of(item) {
-            self.trace(TraceEvent::Lost { message_id, why: loss });
+            self.trace(TraceEvent::Lost { message_id, reason: loss });
         }
     }
 
@@ -108,10 +108,10 @@ impl World {
     pub(super) fn trace_arrival(&mut self, to: NodeId, item: &Scheduled) {
         let Some(message_id) = message_id_of(item) else { return };
         let process = &self.processes[usize::from(to.0)];
-        let event = match (process.is_running(), process.paused, process.deferred.len() < DEFERRED_MAX) {
-            (false, ..) => TraceEvent::Lost { message_id, why: Loss::ReceiverDown },
+        let event = match (process.is_running(), process.paused, process.deferred_events.len() < DEFERRED_MAX) {
+            (false, ..) => TraceEvent::Lost { message_id, reason: Loss::ReceiverDown },
             (true, true, true) => TraceEvent::HeldByPause { message_id },
-            (true, true, false) => TraceEvent::Lost { message_id, why: Loss::ReceiverFull },
+            (true, true, false) => TraceEvent::Lost { message_id, reason: Loss::ReceiverFull },
             (true, false, _) => TraceEvent::Delivered { message_id },
         };
         self.trace(event);
@@ -122,13 +122,13 @@ impl World {
     pub(super) fn trace_client_arrival(&mut self, client_id: u8, item: &Scheduled) {
         let client = &self.clients[usize::from(client_id)];
         let paused = client.paused;
-        let is_buffer_full = client.deferred.len() >= DEFERRED_MAX;
+        let is_buffer_full = client.deferred_events.len() >= DEFERRED_MAX;
         match item {
             Scheduled::Response { message_id, .. } if paused && !is_buffer_full => {
                 self.trace(TraceEvent::HeldByPause { message_id: *message_id })
             }
             Scheduled::Response { message_id, .. } if paused => {
-                self.trace(TraceEvent::Lost { message_id: *message_id, why: Loss::ReceiverFull })
+                self.trace(TraceEvent::Lost { message_id: *message_id, reason: Loss::ReceiverFull })
             }
             Scheduled::Response { message_id, connection, .. } => {
                 let is_open = self.endpoint_of(*connection).is_some();
@@ -136,7 +136,7 @@ impl World {
                 self.trace(if is_open {
                     TraceEvent::Delivered { message_id }
                 } else {
-                    TraceEvent::Lost { message_id, why: Loss::ConnectionClosed }
+                    TraceEvent::Lost { message_id, reason: Loss::ConnectionClosed }
                 });
             }
             Scheduled::ConnectionBroken { connection } if !paused && self.endpoint_of(*connection).is_some() => {
@@ -166,8 +166,8 @@ impl World {
     ) {
         let reason = match outcome {
             Outcome::Done { .. } => None,
-            Outcome::NotDone { why: reason } => Some(reason.to_string()),
-            Outcome::Unknown { why: reason } => Some(reason.to_string()),
+            Outcome::NotDone { reason } => Some(reason.to_string()),
+            Outcome::Unknown { reason } => Some(reason.to_string()),
         };
         let mut shown = recorded.unwrap_or(history::Outcome::Unknown);
         // The history uses its own numbering of changes. If the scenario also has commands that are not in the history,
@@ -177,7 +177,7 @@ impl World {
         {
             *shown = Some(revision.0);
         }
-        self.trace(TraceEvent::OperationEnded { client, number, outcome: shown, why: reason });
+        self.trace(TraceEvent::OperationEnded { client, number, outcome: shown, reason });
     }
 
     fn unrecorded_operations(&mut self, client: u8, id: OperationId) -> &mut VecDeque<(u32, Bytes)> {
@@ -213,10 +213,10 @@ impl World {
             Outcome::Done { reply, .. } => {
                 (history::Outcome::Done { revision: None, answers: Vec::new() }, reply_text(&request, reply))
             }
-            Outcome::NotDone { why: reason } => (history::Outcome::NotDone, reason.to_string()),
-            Outcome::Unknown { why: reason } => (history::Outcome::Unknown, reason.to_string()),
+            Outcome::NotDone { reason } => (history::Outcome::NotDone, reason.to_string()),
+            Outcome::Unknown { reason } => (history::Outcome::Unknown, reason.to_string()),
         };
-        self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(text) });
+        self.trace(TraceEvent::OperationEnded { client, number, outcome, reason: Some(text) });
     }
 
     /// Traces the submission of a disk operation.
@@ -229,10 +229,10 @@ impl World {
         action: &DiskAction,
     ) {
         let work = match action {
-            DiskAction::Create { .. } | DiskAction::Reuse { .. } => DiskWork::Create,
-            DiskAction::Write { .. } => DiskWork::Write,
-            DiskAction::Remove { .. } => DiskWork::Remove,
-            DiskAction::Read { .. } => DiskWork::Read,
+            DiskAction::Create { .. } | DiskAction::Reuse { .. } => DiskOperationKind::Create,
+            DiskAction::Write { .. } => DiskOperationKind::Write,
+            DiskAction::Remove { .. } => DiskOperationKind::Remove,
+            DiskAction::Read { .. } => DiskOperationKind::Read,
         };
         let mut facts = match action {
             DiskAction::Write { file, writes } => facts(*file, writes),
@@ -268,8 +268,9 @@ impl World {
     /// Traces that links are blocked: either clogged, which delays their messages, or cut off, which loses them.
     #[cold]
     pub(super) fn trace_block(&mut self, block: BlockId) {
-        let links = self.network.blocked_by(block).map(|(from, to)| (self.endpoint(from), self.endpoint(to))).collect();
-        self.trace(if self.network.clogs(block) {
+        let links =
+            self.network.links_of_block(block).map(|(from, to)| (self.endpoint(from), self.endpoint(to))).collect();
+        self.trace(if self.network.is_clog(block) {
             TraceEvent::Clogged { block, links }
         } else {
             TraceEvent::CutOff { block, links }
@@ -288,7 +289,7 @@ impl World {
 
     /// Traces that a message waits on a clogged link.
     #[cold]
-    pub(super) fn trace_wait(&mut self, item: &Scheduled) {
+    pub(super) fn trace_held_by_clog(&mut self, item: &Scheduled) {
         if let Some(message_id) = message_id_of(item) {
             self.trace(TraceEvent::HeldByClog { message_id });
         }
@@ -296,7 +297,7 @@ impl World {
 
     pub fn trace_client_action(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
         if self.is_traced() {
-            self.trace(TraceEvent::LockRequest { client, label, text: text() });
+            self.trace(TraceEvent::ClientActivity { client, label, text: text() });
         }
     }
 }

@@ -10,7 +10,7 @@ fn violation_text(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Optio
     let text = format!("ios-scenario 1\nseed 5\n{lines}\nrun 8s\nliveness off\n");
     let mut world = World::default();
     world.reset(&text.parse().unwrap());
-    world.begin();
+    world.begin_run();
     while world.outcome.violation.is_none()
         && let Some(item) = world.queue.take(Time(world.scenario.run.0))
     {

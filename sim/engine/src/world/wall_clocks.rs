@@ -3,7 +3,7 @@
 use super::{World, trace_event::TraceEvent};
 use crate::{
     choice::Stream,
-    oracles::wall_clocks::{JITTER, START},
+    oracles::wall_clocks::{JITTER, START_UNIX_NS},
     scenario::Expect,
 };
 use iosdb_core::{Nanos, NodeId};
@@ -25,7 +25,8 @@ impl World {
             1 if may_be_wrong => Nanos::secs(60),
             _ => JITTER,
         };
-        let start = START.0.saturating_add_signed(self.processes[usize::from(id.0)].impairment.date_error_ns);
+        let start =
+            START_UNIX_NS.0.saturating_add_signed(self.processes[usize::from(id.0)].impairment.wall_clock_error_ns);
         let unix_ns = start + self.now().0 + sample(2 * error_max.0, 1) - error_max.0;
         if self.is_traced() && self.scenario.workload.ops > 0 && self.scenario.expect != Expect::Ok {
             self.trace_far_off_clock(id, error_max > JITTER);

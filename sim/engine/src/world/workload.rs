@@ -14,7 +14,7 @@
 
 use super::{
     World,
-    event_queue::{Class, Handle},
+    event_queue::{Handle, SchedulingClass},
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::MessageId,
 };
@@ -93,7 +93,7 @@ pub trait Workload: Sync {
     }
 
     /// What the watch of a line has received so far. `None` if the workload does not know that watch.
-    fn watched(&self, _world: &World, _line: usize) -> Option<Observed> {
+    fn observed_watch_output(&self, _world: &World, _line: usize) -> Option<Observed> {
         None
     }
 
@@ -141,15 +141,15 @@ pub enum WorldEvent<'a> {
     WorkMustEnd,
     /// The stable members have repaired themselves, so clients may send requests again.
     SilenceEnded,
-    /// The calm stretch is about to begin. It measures failovers with native clients only.
-    CalmBegins,
-    /// The calm stretch has begun, and the native clients run again.
-    CalmBegan,
+    /// The calm phase is about to begin. It measures failovers with native clients only.
+    BeforeCalmPhase,
+    /// The calm phase has begun, and the native clients run again.
+    CalmPhaseBegan,
 
     /// The node has completed an orderly shutdown. `MemberStops` follows.
     MemberShutDown(NodeId),
     /// The member's process is about to exit.
-    MemberStops { id: NodeId, is_power_loss: bool },
+    MemberExiting { id: NodeId, is_power_loss: bool },
     MemberResumed(NodeId),
     /// The simulated operator has sent the requests of an `inspect` line to the member.
     Inspected(NodeId),
@@ -163,16 +163,16 @@ pub enum WorldEvent<'a> {
     /// A new process of the client is ready for requests, at the start of the run or after a restart.
     ClientStarted(u8),
     /// The client begins an orderly shutdown. `ClientStops` follows once it is closed.
-    ClientCloses(u8),
+    ClientClosing(u8),
     /// The client's process exits. The oracles have not been told yet.
-    ClientStops(u8),
+    ClientExiting(u8),
     /// The client has a new process, so the requests of the old one will never complete.
     ClientRestarted(u8),
     /// All connections of the client break.
     ClientDisconnected(u8),
     ClientResumed(u8),
     /// A response is about to be passed to the native client.
-    ResponseArrives { client: u8, connection: ConnectionId },
+    ResponseArriving { client: u8, connection: ConnectionId },
 }
 
 /// An item that a workload has put into the event queue.
@@ -208,7 +208,7 @@ impl Registry {
     }
 
     /// The name of a workload that the scenario needs, and that is not registered.
-    fn missing(&self, scenario: &Scenario) -> Option<&'static str> {
+    fn first_missing_workload(&self, scenario: &Scenario) -> Option<&'static str> {
         scenario.required_workloads().find(|name| !self.contains(name))
     }
 
@@ -273,8 +273,8 @@ impl World {
     }
 
     /// Schedules a step of a workload.
-    pub fn schedule_step(&mut self, at: Time, step: impl Step + 'static) -> Handle {
-        self.queue.put(at, Class::Ready, Scheduled::Workload(Box::new(step)))
+    pub fn schedule_step(&mut self, due_at: Time, step: impl Step + 'static) -> Handle {
+        self.queue.put(due_at, SchedulingClass::Ready, Scheduled::Workload(Box::new(step)))
     }
 
     /// A client with its current incarnation, for [`Step::client`].
@@ -285,7 +285,9 @@ impl World {
     /// Panics if the run needs a workload that is not registered, because the run would otherwise pass without testing
     /// anything. Reporting a violation is not enough, because a scenario may expect one.
     pub(super) fn check_required_workloads(&self) {
-        if let Some(name) = self.workloads.registry.missing(&self.scenario).filter(|_| !self.scenario.is_lifecycle) {
+        if let Some(name) =
+            self.workloads.registry.first_missing_workload(&self.scenario).filter(|_| !self.scenario.is_lifecycle)
+        {
             panic!(
                 "the scenario needs the workload {name}, which is not registered in this simulator; \
                  replay it with the `sim` binary"
@@ -293,7 +295,7 @@ impl World {
         }
     }
 
-    pub(super) fn notify(&mut self, event: WorldEvent<'_>) {
+    pub(super) fn notify_workloads(&mut self, event: WorldEvent<'_>) {
         self.for_each_workload(|workload, world| workload.on_event(world, event));
     }
 

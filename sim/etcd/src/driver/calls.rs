@@ -44,7 +44,7 @@ pub(super) struct Method {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Timeout {
     /// The scenario's `client_deadline`.
-    Usual,
+    ClientDeadline,
     After(Nanos),
     /// No timeout. A unary call must still complete, at the latest during the run's liveness phase.
     Never,
@@ -56,7 +56,7 @@ impl Method {
             path,
             oracle: Oracle::Etcd,
             is_stream: false,
-            timeout: Timeout::Usual,
+            timeout: Timeout::ClientDeadline,
             position: None,
             headers: &[],
             is_json: false,
@@ -69,7 +69,7 @@ impl Method {
 }
 
 /// Handles a reply or a failure of a call. The last argument says whether the oracle has accepted the reply.
-type OnReply = Rc<dyn Fn(&mut Driver<'_>, &Context, Reply<Bytes>, bool)>;
+type ReplyHandler = Rc<dyn Fn(&mut Driver<'_>, &Context, Reply<Bytes>, bool)>;
 
 /// A call in progress.
 struct Call {
@@ -77,7 +77,7 @@ struct Call {
     method: Method,
     transport: Transport,
     deadline: Option<Time>,
-    on_reply: OnReply,
+    on_reply: ReplyHandler,
 }
 
 enum Transport {
@@ -96,14 +96,14 @@ pub(super) struct EtcdClient {
     pub timer: Timer,
     /// When the client opens a new watch stream.
     pub resume_at: Option<Time>,
-    pub holder: LeaseHolder,
+    pub lease_holder: LeaseHolder,
     /// The client's authentication token, and the log index at which it was issued.
     pub token: Option<(String, Index)>,
 }
 
 impl EtcdClient {
     /// The path of a pending unary call that has no timeout.
-    pub fn waiting_call(&self) -> Option<&'static str> {
+    pub fn pending_call_without_timeout(&self) -> Option<&'static str> {
         self.calls.iter().find(|call| call.deadline.is_none() && !call.method.is_stream).map(|call| call.method.path)
     }
 
@@ -178,7 +178,7 @@ impl Driver<'_> {
             let is_first = !has_reply.replace(true);
             match &reply {
                 _ if !is_first => {}
-                Ok(_) => driver.world.outcome.counters.count(Counter::AllAnswered),
+                Ok(_) => driver.world.outcome.counters.count(Counter::AllReplied),
                 Err(Failure::Rejected(..) | Failure::Error(..)) => {
                     driver.world.outcome.counters.count(Counter::AllNotDone)
                 }
@@ -192,7 +192,7 @@ impl Driver<'_> {
             }
         };
         let context = self.start_call(client, method, requests, text, Rc::new(on_reply));
-        self.report(EtcdEvent::Called { context, query });
+        self.report_to_oracles(EtcdEvent::Called { context, query });
     }
 
     fn start_call(
@@ -201,14 +201,14 @@ impl Driver<'_> {
         method: Method,
         requests: Vec<Vec<u8>>,
         text: Option<String>,
-        on_reply: OnReply,
+        on_reply: ReplyHandler,
     ) -> Context {
         self.world.outcome.counters.count(Counter::EtcdCalls);
         self.world.outcome.operations += 1;
         self.etcd_client(client).call_count += 1;
         let now = self.world.now();
         let number = self.etcd_client(client).call_count;
-        let agent = method.position.map(super::operations::agent_of_position);
+        let agent = method.position.map(super::operations::user_agent_for_position);
         let mut headers = Vec::from_iter(agent.as_deref().map(|agent| ("user-agent", agent)));
         let token = self.etcd_client(client).token.clone().filter(|_| method.headers.is_empty());
         headers.extend(method.headers);
@@ -240,7 +240,7 @@ impl Driver<'_> {
             self.world.trace(TraceEvent::OperationBegan { client, number, request, origin, needs_quorum });
         }
         let deadline = match method.timeout {
-            Timeout::Usual => Some(now + self.world.scenario.cluster.client_deadline),
+            Timeout::ClientDeadline => Some(now + self.world.scenario.cluster.client_deadline),
             Timeout::After(duration) => Some(now + duration),
             Timeout::Never => None,
         };
@@ -267,8 +267,8 @@ impl Driver<'_> {
             headers.extend(if method.is_json { &[] } else { json::ALLOWED_ORIGIN_HEADERS[variant / 2] });
             let mut request = json::request(method.path, &headers, &requests[0], variant % 2 == 1);
             let split_at = if variant == 0 { 0 } else { (random_bits >> 40) as usize % request.len() };
-            self.send_segment(connection, true, request.split_to(split_at));
-            self.send_segment(connection, true, request);
+            self.send_to_member(connection, request.split_to(split_at));
+            self.send_to_member(connection, request);
             return (connection, Transport::Json { connection });
         }
         let is_compressed = variant == 1;
@@ -322,7 +322,7 @@ impl Driver<'_> {
         if !is_first {
             return self.world.trace_client_action(client, "etcd", || format!("sees the end of a stream: {text}"));
         }
-        self.world.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(text) });
+        self.world.trace(TraceEvent::OperationEnded { client, number, outcome, reason: Some(text) });
     }
 
     pub(super) fn wake_etcd_client(&mut self, client: u8) {
@@ -332,7 +332,8 @@ impl Driver<'_> {
     pub(super) fn schedule_etcd_client(&mut self, client: u8, at: Time) {
         if let Some(state) = self.state().clients.get(usize::from(client)) {
             let timer = state.timer;
-            self.etcd_client(client).timer = timer.advanced_to(self.world, at, EtcdStep::ClientIteration { client });
+            self.etcd_client(client).timer =
+                timer.scheduled_no_later_than(self.world, at, EtcdStep::ClientIteration { client });
         }
     }
 
@@ -351,7 +352,10 @@ impl Driver<'_> {
                 continue;
             };
             // Like a load balancer, the client may reconnect after a member has been unavailable.
-            let is_unavailable = matches!(reply, Err(Failure::Rejected(reason, _) | Failure::Unknown(reason, _)) if reason != Reason::CallClosed);
+            let is_unavailable = matches!(
+                reply,
+                Err(Failure::Rejected(reason, _) | Failure::Unknown(reason, _)) if reason != Reason::CallClosed
+            );
             should_disconnect |=
                 is_unavailable && (self.world.phase != Phase::Safety || self.world.now().0.is_multiple_of(2));
             self.handle_reply(client, call_index, reply);
@@ -363,7 +367,7 @@ impl Driver<'_> {
             let _ = grpc.advance();
             let connection = *connection;
             let bytes = grpc.take_output();
-            self.send_segment(connection, true, bytes);
+            self.send_to_member(connection, bytes);
         }
         let state = self.etcd_client(client);
         if let Some(at) = state.calls.iter().filter_map(|call| call.deadline).chain(state.resume_at).min() {
@@ -413,7 +417,7 @@ impl Driver<'_> {
             Poll::Ready(Ok(None)) => Some(Err(Failure::Error(Reason::Other, "the call ends without a reply".into()))),
             Poll::Ready(Err(error)) => Some(Err(Failure::of(error))),
             Poll::Pending if call.deadline.is_none_or(|at| at > now) => None,
-            Poll::Pending if call.method.timeout == Timeout::Usual => {
+            Poll::Pending if call.method.timeout == Timeout::ClientDeadline => {
                 Some(Err(Failure::Unknown(Reason::Other, "timeout".into())))
             }
             Poll::Pending => Some(Err(Failure::call_closed())),
@@ -433,7 +437,7 @@ impl Driver<'_> {
             self.world.outcome.coverage.record_method(context.path);
             self.world.fold_digest(reply.as_ref().map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(bytes)));
         }
-        let is_valid = self.report(EtcdEvent::Replied { context, reply: reply.clone() });
+        let is_valid = self.report_to_oracles(EtcdEvent::Replied { context, reply: reply.clone() });
         if let Err(Failure::Rejected(Reason::NoUser | Reason::InvalidToken, _)) = reply {
             self.renew_token(client);
         }
@@ -444,7 +448,7 @@ impl Driver<'_> {
     /// by being dropped.
     fn drop_call(&mut self, call: Call) {
         if let Transport::Json { connection } = call.transport {
-            self.close_etcd_connection(connection, true);
+            self.close_client_end(connection);
         }
     }
 
@@ -469,7 +473,7 @@ impl Driver<'_> {
             }
         }
         for context in awaited {
-            self.report(EtcdEvent::Awaited(context));
+            self.report_to_oracles(EtcdEvent::Awaited(context));
         }
     }
 
@@ -480,7 +484,7 @@ impl Driver<'_> {
         else {
             return;
         };
-        self.close_etcd_connection(connection, true);
+        self.close_client_end(connection);
         let is_grpc = |call: &Call| matches!(call.transport, Transport::Grpc(_));
         while let Some(call_index) = self.etcd_client(client).calls.iter().position(is_grpc) {
             self.handle_reply(
@@ -496,7 +500,7 @@ impl Driver<'_> {
     pub(super) fn restart_etcd_client(&mut self, client: u8) {
         let Some(state) = self.state_mut().clients.get_mut(usize::from(client)) else { return };
         state.resume_at = None;
-        state.holder = LeaseHolder::default();
+        state.lease_holder = LeaseHolder::default();
         mem::take(&mut state.calls).into_iter().for_each(|call| self.drop_call(call));
     }
 }

@@ -100,14 +100,30 @@ impl Driver<'_> {
         if is_to_member { (client, node.0) } else { (node.0, client) }
     }
 
-    pub(super) fn send_segment(&mut self, connection: usize, is_to_member: bool, bytes: Bytes) {
+    pub(super) fn send_to_member(&mut self, connection: usize, bytes: Bytes) {
+        self.send_segment(connection, true, bytes);
+    }
+
+    pub(super) fn send_to_client(&mut self, connection: usize, bytes: Bytes) {
+        self.send_segment(connection, false, bytes);
+    }
+
+    fn send_segment(&mut self, connection: usize, is_to_member: bool, bytes: Bytes) {
         if !bytes.is_empty() {
             self.transmit_segment(connection, is_to_member, bytes);
         }
     }
 
+    pub(super) fn close_client_end(&mut self, connection: usize) {
+        self.close_etcd_connection(connection, true);
+    }
+
+    pub(super) fn close_member_end(&mut self, connection: usize) {
+        self.close_etcd_connection(connection, false);
+    }
+
     /// Closes one end of a connection. The other end notices once it has received all earlier bytes.
-    pub(super) fn close_etcd_connection(&mut self, connection: usize, is_by_client: bool) {
+    fn close_etcd_connection(&mut self, connection: usize, is_by_client: bool) {
         self.transmit_segment(connection, is_by_client, Bytes::new());
         let state = &mut self.state_mut().connections[connection];
         state.is_cut[usize::from(is_by_client)] = true;
@@ -139,7 +155,7 @@ impl Driver<'_> {
             }
             (arrival, _) => {
                 if arrival.is_some() {
-                    self.world.network.arrived(link.0, link.1);
+                    self.world.network.record_arrival(link.0, link.1);
                 }
                 self.state_mut().connections[connection].is_cut[direction] = true;
                 self.schedule_reset(connection);
@@ -156,7 +172,7 @@ impl Driver<'_> {
 
     pub(super) fn receive_segment(&mut self, connection: usize, is_to_member: bool, message_id: MessageId) {
         let (from, to) = self.etcd_link(connection, is_to_member);
-        self.world.network.arrived(from, to);
+        self.world.network.record_arrival(from, to);
         let state = &mut self.state_mut().connections[connection];
         let bytes = state.in_flight[usize::from(is_to_member)].pop_front().expect("each segment arrives once");
         let is_received = if is_to_member {
@@ -171,7 +187,7 @@ impl Driver<'_> {
             true
         };
         if self.world.is_traced() {
-            let lost = TraceEvent::Lost { message_id, why: Loss::ConnectionClosed };
+            let lost = TraceEvent::Lost { message_id, reason: Loss::ConnectionClosed };
             self.world.trace(if is_received { TraceEvent::Delivered { message_id } } else { lost });
         }
     }
@@ -233,7 +249,7 @@ impl Driver<'_> {
             self.state_mut().connections[connection].member_end = MemberEnd::Closed;
             self.schedule_reset(connection);
         } else {
-            self.close_etcd_connection(connection, false);
+            self.close_member_end(connection);
         }
     }
 }

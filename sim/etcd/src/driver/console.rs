@@ -24,7 +24,8 @@ impl Driver<'_> {
         match rng.below(10) {
             0 | 1 => self.call_changes(client, prefix, limit, rng),
             2 => {
-                let time = UnixTime(self.world.oracles.model.model.state().time().0.saturating_sub(rng.below(999)));
+                let time =
+                    UnixTime(self.world.oracles.model.model.state().steady_time().0.saturating_sub(rng.below(999)));
                 let call = ("/iospb.History/Revision", pb::RevisionRequest { time_ms: time.0.cast_signed() });
                 self.call_read::<pb::RevisionResponse>(client, call, Operation::RevisionAt { time });
             }

@@ -5,7 +5,7 @@
 //! so it is silent whenever the simulator silences all clients. Its sessions expire meanwhile, and the gateway must
 //! recover from that.
 
-use super::{Driver, EtcdStep, Timer, operations::position_of_agent};
+use super::{Driver, EtcdStep, Timer, operations::position_in_user_agent};
 use crate::{
     oracles::EtcdEvent,
     settings::{limits_of, retention_of},
@@ -104,20 +104,21 @@ impl Driver<'_> {
 
     fn schedule_gateway(&mut self, node: NodeId, at: Time) {
         if let Some(&SimGateway { timer, .. }) = self.state().gateways.get(&node) {
-            self.sim_gateway(node).timer = timer.advanced_to(self.world, at, EtcdStep::GatewayIteration { node });
+            self.sim_gateway(node).timer =
+                timer.scheduled_no_later_than(self.world, at, EtcdStep::GatewayIteration { node });
         }
     }
 
     pub(super) fn respond_to_gateway(&mut self, id: NodeId, to: ConnectionId, response: ClientResponse) {
         let now = self.local_time(id);
-        self.gateway(id).node_responded(now, to, response);
+        self.gateway(id).on_node_response(now, to, response);
         self.wake_gateway(id);
     }
 
     pub(super) fn close_for_gateway(&mut self, id: NodeId, connection: ConnectionId) {
         let now = self.local_time(id);
         self.world.emit(Kind::ConnectionClosed { id, connection });
-        self.gateway(id).node_closed(now, connection);
+        self.gateway(id).on_node_close(now, connection);
         self.wake_gateway(id);
     }
 
@@ -137,7 +138,7 @@ impl Driver<'_> {
         let has_leader = member.status.leader.is_some();
         let is_learner = member.status.role == ReportedRole::Learner;
         let is_available = member.unavailability.is_none();
-        self.report(EtcdEvent::GatewayIterationBegan {
+        self.report_to_oracles(EtcdEvent::GatewayIterationBegan {
             id,
             has_leader,
             is_learner,
@@ -161,11 +162,17 @@ impl Driver<'_> {
         let gateway = self.gateway(id);
         let deadline = if gateway.is_active() { Some(now) } else { gateway.deadline() };
         if let Some(deadline) = deadline {
-            self.schedule_gateway(id, self.world.processes[usize::from(id.0)].clock.when(self.world.now(), deadline));
+            self.schedule_gateway(
+                id,
+                self.world.processes[usize::from(id.0)].clock.simulated_time_of(self.world.now(), deadline),
+            );
         }
         self.flush_gateway(id);
         if let Some(&deadline) = self.sim_gateway(id).deadlines.values().min() {
-            self.schedule_gateway(id, self.world.processes[usize::from(id.0)].clock.when(self.world.now(), deadline));
+            self.schedule_gateway(
+                id,
+                self.world.processes[usize::from(id.0)].clock.simulated_time_of(self.world.now(), deadline),
+            );
         }
         for input in inputs {
             if self.world.is_alive(id, incarnation) {
@@ -185,7 +192,7 @@ impl Driver<'_> {
                 self.world.outcome.coverage.insert(CoveragePoint::EtcdStreamStalled);
             } else if self.gateway(id).deadline_of(connection).is_some() {
                 self.gateway(id).disconnect(connection);
-                self.close_etcd_connection(connection.0 as usize, false);
+                self.close_member_end(connection.0 as usize);
             }
         }
     }
@@ -196,7 +203,7 @@ impl Driver<'_> {
         let storage = if process.impairment.is_disk_full { Storage::Full } else { Storage::Writable };
         let status = node.status();
         let store = node.service();
-        let oldest_revision = store.oldest();
+        let oldest_revision = store.oldest_revision();
         let usage = store.usage();
         let auth = store.auth_status();
         let unavailability = node.unavailability();
@@ -210,7 +217,7 @@ impl Driver<'_> {
         match &input {
             Input::Client { connection, request } => {
                 if let Body::Write { session, sequence, .. } = request.body
-                    && let Some(position) = request.caller.borrowed().program().and_then(position_of_agent)
+                    && let Some(position) = request.caller.borrowed().program().and_then(position_in_user_agent)
                 {
                     self.world.records[position].key = Some((session, sequence));
                     self.world.change_log.attempts.insert((session, sequence));
@@ -228,7 +235,7 @@ impl Driver<'_> {
                 }
                 self.world.outcome.coverage.record_request(request);
                 self.world.ghost().on_request(id, *connection, request);
-                self.world.emit(Kind::Requested { id, connection: *connection, request });
+                self.world.emit(Kind::RequestReceived { id, connection: *connection, request });
             }
             Input::ClientClosed { connection } => {
                 self.world.emit(Kind::ConnectionClosed { id, connection: *connection })
@@ -241,16 +248,16 @@ impl Driver<'_> {
 
     /// Sends the gateway's pending output, and closes the connections that the gateway has given up.
     fn flush_gateway(&mut self, id: NodeId) {
-        for connection in self.gateway(id).take_unsent() {
+        for connection in self.gateway(id).take_connections_with_output() {
             let SimGateway { gateway, deadlines, .. } = self.sim_gateway(id);
             let bytes = gateway.take_output(connection);
             deadlines.remove(&connection);
             deadlines.extend(gateway.deadline_of(connection).map(|at| (connection, at)));
-            self.send_segment(connection.0 as usize, false, bytes);
+            self.send_to_client(connection.0 as usize, bytes);
         }
-        for (connection, _) in self.gateway(id).take_closed() {
+        for (connection, _) in self.gateway(id).take_closed_connections() {
             self.gateway(id).disconnect(connection);
-            self.close_etcd_connection(connection.0 as usize, false);
+            self.close_member_end(connection.0 as usize);
         }
         for name in self.gateway(id).take_reached_limits() {
             self.world.outcome.coverage.record_limit(&format!("{GATEWAY_PREFIX}{name}"));

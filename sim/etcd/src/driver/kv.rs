@@ -133,12 +133,12 @@ impl RequestGenerator<'_> {
             3 => TargetUnion::Lease(*self.rng.pick(&[0, self.lease])),
             _ => TargetUnion::Value(self.value.clone()),
         };
-        Compare { range_end, result: self.rng.below(4) as i32, ..equals(key, target) }
+        Compare { range_end, result: self.rng.below(4) as i32, ..compare_equal(key, target) }
     }
 }
 
 /// A `Compare` that tests one field of the key for equality. `operand` gives the field and the expected value.
-pub(super) fn equals(key: Bytes, operand: TargetUnion) -> Compare {
+pub(super) fn compare_equal(key: Bytes, operand: TargetUnion) -> Compare {
     let target = match operand {
         TargetUnion::Version(_) => CompareTarget::Version,
         TargetUnion::CreateRevision(_) => CompareTarget::Create,
@@ -157,7 +157,7 @@ impl Driver<'_> {
         let compacted = self.state().check.compacted;
         let state = self.etcd_client(client);
         let value = state.unique_value(client);
-        let lease = state.holder.lease;
+        let lease = state.lease_holder.lease;
         let unwritten_keys = (0..KEY_COUNT).collect();
         let group = generate_key_group(&self.world.scenario, KeyGroup::ETCD, rng);
         let lock_queue_range = ("etcd/", if self.world.scenario.workload.shared_keys { "m" } else { "etcd0" });

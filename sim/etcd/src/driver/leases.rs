@@ -25,7 +25,7 @@ use iosdb_sim::{Oracle, Random, internals::oracles::leaks::ABANDONED_LOCKS};
 
 /// The maximum number of `Lock` and `Campaign` calls with one lease. The same limit applies to retries of other calls.
 const ATTEMPTS_MAX: u8 = 4;
-/// Keeps the random choices of retries independent of the random choices of each [`Activity`](super::Activity).
+/// Keeps the random choices of retries independent of the random choices of each [`ActionKind`](super::ActionKind).
 const RETRY_STREAM: u32 = 5 << 24;
 
 /// What one client knows about its own lease.
@@ -60,14 +60,14 @@ fn method(path: &'static str) -> Method {
 
 impl Driver<'_> {
     /// Makes one random call of these services for the client.
-    pub(super) fn use_lease(&mut self, client: u8, rng: &mut Random) {
-        let LeaseHolder { lease, lock_calls, ref won_key, .. } = self.state().clients[usize::from(client)].holder;
+    pub(super) fn make_random_lease_call(&mut self, client: u8, rng: &mut Random) {
+        let LeaseHolder { lease, lock_calls, ref won_key, .. } = self.state().clients[usize::from(client)].lease_holder;
         let is_gone = self.state().check.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
         match (rng.below(16), won_key.clone()) {
             (roll, _) if lease == 0 || is_gone && roll >= 4 || roll == 15 => self.call_grant(client, rng),
-            (8.., _) if lock_calls == 0 => self.contend(client, lease, rng),
+            (8.., _) if lock_calls == 0 => self.call_lock_or_campaign(client, lease, rng),
             (0 | 1, Some(leader)) | (8..10, Some(leader)) => self.call_proclaim(client, leader),
-            (10..13, Some(leader)) => self.release(client, leader, rng),
+            (10..13, Some(leader)) => self.call_unlock_or_resign(client, leader, rng),
             (2, _) => self.call_time_to_live(client, lease),
             (3, _) if rng.one_in(2) => self.call_leases(client),
             (4, _) => self.call_leader(client),
@@ -83,7 +83,7 @@ impl Driver<'_> {
         let method = method("/etcdserverpb.Lease/LeaseGrant");
         self.call_then(client, method, &[request], Query::Grant(id), move |driver, reply| {
             if let Ok(LeaseGrantResponse { id, .. }) = reply {
-                let holder = &mut driver.etcd_client(client).holder;
+                let holder = &mut driver.etcd_client(client).lease_holder;
                 holder.lease = id;
                 holder.lock_calls = 0;
                 holder.retries = 0;
@@ -129,11 +129,13 @@ impl Driver<'_> {
     // ---- Locks and elections.
 
     /// Calls either `Lock` or `Campaign` with the lease.
-    fn contend(&mut self, client: u8, lease: i64, rng: &mut Random) {
-        self.etcd_client(client).holder.lock_calls += 1;
+    fn call_lock_or_campaign(&mut self, client: u8, lease: i64, rng: &mut Random) {
+        self.etcd_client(client).lease_holder.lock_calls += 1;
         let retries_locks = self.world.scenario.workload.etcd.retries_locks;
         let on_completion = move |driver: &mut Driver<'_>, failure| match failure {
-            None => driver.etcd_client(client).holder.won_key = driver.state().check.leases[&lease].held_key.clone(),
+            None => {
+                driver.etcd_client(client).lease_holder.won_key = driver.state().check.leases[&lease].held_key.clone()
+            }
             failure => driver.schedule_retry(client, lease, RetryableCall::Contender, failure),
         };
         let has_timeout = rng.one_in(if retries_locks { 2 } else { 4 });
@@ -172,9 +174,9 @@ impl Driver<'_> {
 
     /// Retries a call as `docs/reference/etcd.md` recommends. The member that served the previous attempt may learn of
     /// its cancellation much later.
-    pub(super) fn retry(&mut self, client: u8, lease: i64, call: RetryableCall) {
+    pub(super) fn retry_lease_call(&mut self, client: u8, lease: i64, call: RetryableCall) {
         let is_paused = self.world.clients[usize::from(client)].paused;
-        let holder = &mut self.etcd_client(client).holder;
+        let holder = &mut self.etcd_client(client).lease_holder;
         let attempts = if call == RetryableCall::Contender { holder.lock_calls } else { holder.retries };
         if holder.lease != lease || attempts >= ATTEMPTS_MAX || is_paused {
             return;
@@ -189,22 +191,24 @@ impl Driver<'_> {
         match call {
             RetryableCall::Contender => {
                 self.call_keep_alive(client, lease, rng);
-                self.contend(client, lease, rng);
+                self.call_lock_or_campaign(client, lease, rng);
             }
             RetryableCall::KeepAlive => self.call_keep_alive(client, lease, rng),
             RetryableCall::Revoke => self.call_revoke(client, lease),
-            RetryableCall::Release => won_key.into_iter().for_each(|leader| self.release(client, leader, rng)),
+            RetryableCall::Release => {
+                won_key.into_iter().for_each(|leader| self.call_unlock_or_resign(client, leader, rng))
+            }
         }
     }
 
     /// Releases the lock or the leadership, with either `Unlock` or `Resign`.
-    fn release(&mut self, client: u8, leader: LeaderKey, rng: &mut Random) {
+    fn call_unlock_or_resign(&mut self, client: u8, leader: LeaderKey, rng: &mut Random) {
         let query = Query::Release(leader.clone());
         let lease = leader.lease;
-        self.etcd_client(client).holder.unacknowledged_releases += 1;
+        self.etcd_client(client).lease_holder.unacknowledged_releases += 1;
         let on_completion = move |driver: &mut Driver<'_>, failure: Option<Failure>| {
             let retries_leases = driver.world.scenario.workload.etcd.retries_leases;
-            let holder = &mut driver.etcd_client(client).holder;
+            let holder = &mut driver.etcd_client(client).lease_holder;
             holder.unacknowledged_releases -= u32::from(failure.is_none());
             if retries_leases && holder.unacknowledged_releases == 0 && holder.lease == lease {
                 holder.won_key = None;

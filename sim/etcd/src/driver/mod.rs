@@ -99,9 +99,9 @@ impl Workload for Etcd {
         match event {
             WorldEvent::Sampled => driver.report_awaited_calls(),
             WorldEvent::SilenceEnded => driver.wake_gateways(),
-            WorldEvent::CalmBegins => driver.remove_etcd_clients(),
+            WorldEvent::BeforeCalmPhase => driver.remove_etcd_clients(),
             WorldEvent::MemberShutDown(id) => driver.stop_gateway(id),
-            WorldEvent::MemberStops { id, is_power_loss } => driver.drop_gateway(id, is_power_loss),
+            WorldEvent::MemberExiting { id, is_power_loss } => driver.drop_gateway(id, is_power_loss),
             WorldEvent::MemberResumed(id) => driver.wake_gateway(id),
             WorldEvent::GatewayResponse { id, connection, response } => {
                 driver.respond_to_gateway(id, connection, response.clone());
@@ -127,7 +127,7 @@ impl Workload for Etcd {
             if state.check.is_lagging(id as u8, executed_revision(world)) {
                 Some(format!("c{id} still waits for a response on its etcd watch stream"))
             } else {
-                client.waiting_call().map(|path| format!("c{id} still waits in {path}"))
+                client.pending_call_without_timeout().map(|path| format!("c{id} still waits in {path}"))
             }
         });
         unfinished.filter(|_| !world.leader_may_be_cut_off())
@@ -189,7 +189,7 @@ enum EtcdStep {
     /// A client takes its `number`-th action of one kind.
     Action {
         client: u8,
-        activity: Activity,
+        action_kind: ActionKind,
         number: u32,
     },
     /// A client retries a failed call that used `lease`.
@@ -202,7 +202,7 @@ enum EtcdStep {
 
 /// The kinds of client actions. A scenario sets the number of actions of each kind.
 #[derive(Clone, Copy, Debug)]
-enum Activity {
+enum ActionKind {
     Calls = 1,
     Watches,
     Leases,
@@ -216,7 +216,7 @@ impl Step for EtcdStep {
             Self::Reset { connection } => (connection as u64) << 3 | 2,
             Self::GatewayIteration { node } => u64::from(node.0) << 3 | 3,
             Self::ClientIteration { client } => u64::from(client) << 3 | 4,
-            Self::Action { client, activity, .. } => u64::from(client) << 3 | (4 + activity as u64),
+            Self::Action { client, action_kind, .. } => u64::from(client) << 3 | (4 + action_kind as u64),
             Self::Retry { lease, .. } => lease.cast_unsigned(),
         };
         (64, detail, 0)
@@ -239,7 +239,7 @@ struct Timer(Option<(Handle, Time)>);
 impl Timer {
     /// Schedules `step` for `at`, unless the timer already fires at that time or earlier. Returns the new timer.
     #[must_use]
-    fn advanced_to(self, world: &mut World, at: Time, step: EtcdStep) -> Self {
+    fn scheduled_no_later_than(self, world: &mut World, at: Time, step: EtcdStep) -> Self {
         if self.is_due(at) {
             return self;
         }
@@ -272,7 +272,7 @@ impl Driver<'_> {
     }
 
     /// Passes an event to the oracles. Returns false if they report a violation.
-    fn report(&mut self, etcd_event: EtcdEvent) -> bool {
+    fn report_to_oracles(&mut self, etcd_event: EtcdEvent) -> bool {
         self.world.check(|state: &mut State, event| {
             state.retention.observe_etcd(&etcd_event);
             state.check.observe_etcd(event, &etcd_event)
@@ -284,8 +284,8 @@ impl Driver<'_> {
         self.world.outcome.counters.add(Counter::EtcdRuns, u64::from(count > 0));
         self.state_mut().clients.resize_with(usize::from(count), Default::default);
         for client in 0..count {
-            for activity in [Activity::Calls, Activity::Watches, Activity::Leases, Activity::RareCalls] {
-                self.schedule_etcd_action(client, activity, 1);
+            for action_kind in [ActionKind::Calls, ActionKind::Watches, ActionKind::Leases, ActionKind::RareCalls] {
+                self.schedule_etcd_action(client, action_kind, 1);
             }
         }
     }
@@ -307,33 +307,35 @@ impl Driver<'_> {
             EtcdStep::GatewayIteration { node } => self.run_gateway_iteration(node),
             EtcdStep::ClientIteration { client } => self.run_etcd_client_iteration(client),
             EtcdStep::Action { .. } | EtcdStep::Retry { .. } if self.world.phase != Phase::Safety => {}
-            EtcdStep::Retry { client, lease, call } => self.retry(client, lease, call),
-            EtcdStep::Action { client, activity, number } => {
-                self.schedule_etcd_action(client, activity, number + 1);
+            EtcdStep::Retry { client, lease, call } => self.retry_lease_call(client, lease, call),
+            EtcdStep::Action { client, action_kind, number } => {
+                self.schedule_etcd_action(client, action_kind, number + 1);
                 if !self.world.clients[usize::from(client)].paused {
-                    self.take_etcd_action(client, activity, number);
+                    self.take_etcd_action(client, action_kind, number);
                 }
             }
         }
     }
 
-    fn take_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
-        let rng = &mut Random::new(self.world.choose, client, (activity as u32) << 24 | number);
-        match activity {
-            Activity::Calls if self.world.scenario.workload.alarms && rng.one_in(4) => self.use_alarms(client, rng),
-            Activity::Calls if rng.below(5) == 0 => self.call_maintenance(client, rng),
-            Activity::Calls => self.call_kv(client, rng),
-            Activity::Watches => self.use_watch_stream(client, rng),
+    fn take_etcd_action(&mut self, client: u8, action_kind: ActionKind, number: u32) {
+        let rng = &mut Random::new(self.world.choose, client, (action_kind as u32) << 24 | number);
+        match action_kind {
+            ActionKind::Calls if self.world.scenario.workload.alarms && rng.one_in(4) => {
+                self.make_random_alarm_call(client, rng)
+            }
+            ActionKind::Calls if rng.below(5) == 0 => self.call_maintenance(client, rng),
+            ActionKind::Calls => self.call_kv(client, rng),
+            ActionKind::Watches => self.make_random_watch_request(client, rng),
             // A tenant is a client with restricted permissions. It uses leases and locks only if the scenario has
             // `shared_keys`.
-            Activity::Leases if self.world.is_tenant(client) && !self.world.scenario.workload.shared_keys => {}
+            ActionKind::Leases if self.world.is_tenant(client) && !self.world.scenario.workload.shared_keys => {}
             // A `Lock` call without a lease gets one from the gateway. Only a run with quiet periods is long enough for
             // that lease to expire.
-            Activity::Leases if self.world.scenario.workload.has_bursts() && rng.one_in(16) => {
+            ActionKind::Leases if self.world.scenario.workload.has_bursts() && rng.one_in(16) => {
                 self.lock_without_lease(client, number)
             }
-            Activity::Leases => self.use_lease(client, rng),
-            Activity::RareCalls => match rng.below(8) {
+            ActionKind::Leases => self.make_random_lease_call(client, rng),
+            ActionKind::RareCalls => match rng.below(8) {
                 0..4 if self.world.scenario.workload.users && client == 0 => self.manage_users(rng),
                 2..6 if self.world.scenario.workload.user_limits => self.call_as_limited_user(client, rng),
                 0 | 1 | 6 => self.call_unusual(client, rng),
@@ -344,26 +346,26 @@ impl Driver<'_> {
 
     /// Schedules the client's `number`-th action of one kind, so that the actions are spread over the run. A third of
     /// them begin right after the previous action, so that calls overlap.
-    fn schedule_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
+    fn schedule_etcd_action(&mut self, client: u8, action_kind: ActionKind, number: u32) {
         let workload = self.world.scenario.workload.etcd;
-        let total = match activity {
-            Activity::Calls => workload.calls,
-            Activity::Watches => workload.watch_requests,
-            Activity::Leases => workload.lease_calls,
-            Activity::RareCalls => workload.rare_calls,
+        let total = match action_kind {
+            ActionKind::Calls => workload.calls,
+            ActionKind::Watches => workload.watch_requests,
+            ActionKind::Leases => workload.lease_calls,
+            ActionKind::RareCalls => workload.rare_calls,
         };
         let actions_per_client = total.div_ceil(self.state().clients.len() as u32);
         if number <= actions_per_client {
             let (burst_count, burst_length) = self.world.scenario.workload.bursts(self.world.scenario.run);
             let mean_pause = burst_length.0 * burst_count / u64::from(actions_per_client);
-            let rng_key = [u64::from(client), activity as u64, u64::from(number)];
+            let rng_key = [u64::from(client), action_kind as u64, u64::from(number)];
             let pause = self
                 .world
                 .choose
                 .between(0, mean_pause * 9 / 2, Stream::Etcd, &rng_key)
                 .saturating_sub(mean_pause * 3 / 2);
             let at = self.world.scenario.workload.end_of_pause(self.world.now(), Nanos(pause));
-            self.world.schedule_step(at, EtcdStep::Action { client, activity, number });
+            self.world.schedule_step(at, EtcdStep::Action { client, action_kind, number });
         }
     }
 }

@@ -4,7 +4,7 @@
 use super::{
     Driver,
     calls::{Method, Timeout},
-    kv::equals,
+    kv::compare_equal,
 };
 use crate::oracles::Failure;
 use bytes::Bytes;
@@ -33,12 +33,12 @@ const LONG_TIMEOUT: Nanos = Nanos::secs(8);
 
 /// The `user-agent` header for the operation at this position in the history. The gateway passes the header on to the
 /// node, so the simulator can match each write to its session and sequence number.
-pub(super) fn agent_of_position(position: usize) -> String {
+pub(super) fn user_agent_for_position(position: usize) -> String {
     format!("operation/{position}")
 }
 
-/// The inverse of [`agent_of_position`].
-pub(super) fn position_of_agent(agent: &str) -> Option<usize> {
+/// The inverse of [`user_agent_for_position`].
+pub(super) fn position_in_user_agent(agent: &str) -> Option<usize> {
     agent.strip_prefix("operation/")?.parse().ok()
 }
 
@@ -75,7 +75,7 @@ fn request_of(command: &StoreCommand, serializable: bool) -> Option<Request> {
                 .as_ref()
                 .map_or(TargetUnion::CreateRevision(0), |expected| TargetUnion::Value(expected.0.clone()));
             Request::RequestTxn(TxnRequest {
-                compare: vec![equals(key.0.clone(), operand)],
+                compare: vec![compare_equal(key.0.clone(), operand)],
                 success: branch([put(key, value)]),
                 failure: branch([Request::RequestRange(get(key))]),
             })
@@ -143,13 +143,14 @@ impl Driver<'_> {
         let OperationRecord { client, origin, .. } = self.world.records[position];
         let timeout = match origin {
             _ if usize::from(client) >= self.state().clients.len() => return false,
-            Origin::Plan | Origin::Workload => Timeout::Usual,
+            Origin::Plan | Origin::Workload => Timeout::ClientDeadline,
             Origin::Load => Timeout::After(LONG_TIMEOUT),
             Origin::Liveness if !self.world.leader_may_be_cut_off() => Timeout::After(LONG_TIMEOUT),
             _ => return false,
         };
         let operation = &self.world.history.operations()[position];
-        let requests: Option<Vec<_>> = operation.request.iter().map(|verb| request_of(verb, operation.stale)).collect();
+        let requests: Option<Vec<_>> =
+            operation.request.iter().map(|command| request_of(command, operation.stale)).collect();
         let request = match requests {
             None => return false,
             Some(mut requests) if requests.len() == 1 => requests.remove(0),
@@ -181,9 +182,9 @@ impl Driver<'_> {
         self.world.emit(Kind::WaitEnded { position, is_done: counter == Counter::Replied });
         let needs_no_retry = counter == Counter::Replied || is_denied;
         if self.world.is_traced() {
-            self.world.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why: reason });
+            self.world.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), reason });
         }
         self.world.history.end(self.world.now().0, position, outcome);
-        self.world.after_operation(client, number, origin, needs_no_retry);
+        self.world.on_operation_completed(client, number, origin, needs_no_retry);
     }
 }

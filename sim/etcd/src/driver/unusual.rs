@@ -32,7 +32,7 @@ pub(super) fn make_unusual(request: &mut Request, rng: &mut Random) -> ExpectedR
     match request {
         Request::RequestRange(range) => mutate_range(range, rng),
         Request::RequestTxn(transaction) => mutate_transaction(transaction, rng),
-        Request::RequestDeleteRange(delete) => clear(&mut delete.key),
+        Request::RequestDeleteRange(delete) => clear_key(&mut delete.key),
         Request::RequestPut(put) if rng.one_in(3) => {
             put.ignore_value = true;
             put.value = "v".into();
@@ -43,18 +43,18 @@ pub(super) fn make_unusual(request: &mut Request, rng: &mut Random) -> ExpectedR
             put.lease = 1;
             Some(Reason::LeaseProvided)
         }
-        Request::RequestPut(put) => clear(&mut put.key),
+        Request::RequestPut(put) => clear_key(&mut put.key),
     }
 }
 
-fn clear(key: &mut Bytes) -> ExpectedRejection {
+fn clear_key(key: &mut Bytes) -> ExpectedRejection {
     key.clear();
     Some(Reason::EmptyKey)
 }
 
 fn mutate_range(range: &mut RangeRequest, rng: &mut Random) -> ExpectedRejection {
     match rng.below(10) {
-        0 => return clear(&mut range.key),
+        0 => return clear_key(&mut range.key),
         1 => {
             range.sort_target = UNKNOWN_VARIANT;
             return Some(Reason::InvalidSort);
@@ -76,7 +76,7 @@ fn mutate_range(range: &mut RangeRequest, rng: &mut Random) -> ExpectedRejection
 
 fn mutate_compare(compare: &mut Compare, rng: &mut Random) -> ExpectedRejection {
     match (rng.below(6), &mut compare.target_union) {
-        (0, _) => return clear(&mut compare.key),
+        (0, _) => return clear_key(&mut compare.key),
         (1, _) => compare.target = UNKNOWN_VARIANT,
         (2 | 3, Some(TargetUnion::Version(number) | TargetUnion::ModRevision(number) | TargetUnion::Lease(number))) => {
             *number = -1;

@@ -20,7 +20,7 @@ const RESUME_DELAY: Nanos = Nanos::millis(50);
 
 impl Driver<'_> {
     /// Creates or cancels a watch, requests a progress notification, or closes the connection.
-    pub(super) fn use_watch_stream(&mut self, client: u8, rng: &mut Random) {
+    pub(super) fn make_random_watch_request(&mut self, client: u8, rng: &mut Random) {
         let watches = &self.state().check.streams[usize::from(client)].watches;
         let count = watches.len();
         match rng.below(8) {
@@ -31,7 +31,7 @@ impl Driver<'_> {
             0..4 => {
                 let watch = &watches[rng.below(count as u64) as usize];
                 if let Some(watch_id) = watch.id.filter(|_| !watch.is_canceled) {
-                    self.report(EtcdEvent::WatchCancelled { client, id: watch_id });
+                    self.report_to_oracles(EtcdEvent::WatchCancelled { client, id: watch_id });
                     self.send_watch_request(client, RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
                 }
             }
@@ -63,7 +63,7 @@ impl Driver<'_> {
     }
 
     fn create_watch(&mut self, client: u8, request: WatchCreateRequest) {
-        self.report(EtcdEvent::WatchRequested { client, request: request.clone() });
+        self.report_to_oracles(EtcdEvent::WatchRequested { client, request: request.clone() });
         let now = self.world.now();
         let state = self.etcd_client(client);
         if state.stream(WATCH).is_some() {

@@ -5,12 +5,12 @@
 //! again after its deactivation. The random requests of native clients clear these alarms too. They also repeatedly
 //! raise alarms of their own, for the member ids below `ALARM_MEMBERS`.
 
-use super::{Context, EtcdCheck, Reply, Verdict, cited, ensure, or_check_failure, revision_of};
+use super::{Context, EtcdCheck, Reply, Verdict, ensure, format_for_violation, or_check_failure, revision_of};
 use iosdb_core::message::{Alarm, AlarmKind};
 use iosdb_gateway::messages::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, alarm_request::AlarmAction};
 use iosdb_sim::internals::{oracles::Event, store_model::ALARM_MEMBERS};
 
-pub fn message_of(Alarm { member, kind }: Alarm) -> AlarmMember {
+pub fn alarm_to_message(Alarm { member, kind }: Alarm) -> AlarmMember {
     let kind = match kind {
         AlarmKind::NoSpace => AlarmType::Nospace,
         AlarmKind::Corrupt => AlarmType::Corrupt,
@@ -28,7 +28,7 @@ pub fn check_corrupt_alarm_was_active(event: &Event<'_>, context: &Context) -> V
 
 impl EtcdCheck {
     /// Whether the alarm was active, for each state since the call began.
-    fn alarm_during(&self, event: &Event<'_>, context: &Context, alarm: Alarm) -> Vec<bool> {
+    fn alarm_states_during_call(&self, event: &Event<'_>, context: &Context, alarm: Alarm) -> Vec<bool> {
         let states = event.model().states_during((context.executed_index, event.model().last_index()));
         states.map(|state| state.alarms.contains(&alarm)).collect()
     }
@@ -44,10 +44,23 @@ impl EtcdCheck {
         let AlarmResponse { alarms, .. } = or_check_failure!(reply);
         let is_active = event.model().model.state().alarms.contains(&alarm);
         if action == AlarmAction::Deactivate {
-            ensure!(!is_active || alarm.member < ALARM_MEMBERS, "{} is active after its deactivation", cited(&alarm));
+            ensure!(
+                !is_active || alarm.member < ALARM_MEMBERS,
+                "{} is active after its deactivation",
+                format_for_violation(&alarm)
+            );
         } else {
-            ensure!(self.alarm_during(event, context, alarm).contains(&true), "{} is not active", cited(&alarm));
-            ensure!(alarms == [message_of(alarm)], "the activation of {} returns {}", cited(&alarm), cited(&alarms));
+            ensure!(
+                self.alarm_states_during_call(event, context, alarm).contains(&true),
+                "{} is not active",
+                format_for_violation(&alarm)
+            );
+            ensure!(
+                alarms == [alarm_to_message(alarm)],
+                "the activation of {} returns {}",
+                format_for_violation(&alarm),
+                format_for_violation(&alarms)
+            );
         }
         Ok(())
     }
@@ -64,12 +77,12 @@ impl EtcdCheck {
         let mut states = event.model().states_during((context.executed_index, context.executed_index));
         let active_before = &states.next().expect("there is an initial state").alarms;
         let AlarmResponse { header, alarms } = or_check_failure!(reply);
-        let is_listed = |alarm: &Alarm| alarms.contains(&message_of(*alarm));
+        let is_listed = |alarm: &Alarm| alarms.contains(&alarm_to_message(*alarm));
         let may_be_full = is_listed(&Alarm { member: u64::from(context.node.0) + 1, kind: AlarmKind::NoSpace });
         let is_complete = active_before
             .iter()
-            .all(|alarm| is_listed(alarm) || self.alarm_during(event, context, *alarm).contains(&false));
-        ensure!(is_complete || may_be_full, "an active alarm is missing from {}", cited(&alarms));
+            .all(|alarm| is_listed(alarm) || self.alarm_states_during_call(event, context, *alarm).contains(&false));
+        ensure!(is_complete || may_be_full, "an active alarm is missing from {}", format_for_violation(&alarms));
         revision_of(header).map(drop)
     }
 }

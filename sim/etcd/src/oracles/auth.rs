@@ -4,7 +4,7 @@ use super::{Context, Failure, Reply, Verdict, decode, ensure, or_check_failure};
 use bytes::Bytes;
 use iosdb_core::{Index, Time};
 use iosdb_gateway::messages::{authpb, etcdserverpb as pb};
-use iosdb_sim::internals::{describe::cited, oracles::Event};
+use iosdb_sim::internals::{describe::format_for_violation, oracles::Event};
 use iosdb_store::{
     List, Operation,
     auth::{Allow, AuthError, AuthReply, AuthRequest, Permission},
@@ -20,7 +20,7 @@ pub fn request_of(encoded: &[u8]) -> AuthRequest<'_> {
 }
 
 /// The message that an etcd client receives for an error.
-fn etcd_text(error: AuthError) -> String {
+fn etcd_error_text(error: AuthError) -> String {
     let text = match error {
         AuthError::NoRootUser => "root user does not exist",
         AuthError::NoRootRole => "root user does not have root role",
@@ -66,10 +66,15 @@ pub(super) fn check_management(event: &Event<'_>, context: &Context, request: &[
     let states = event.model().states_during((context.executed_index, Index(u64::MAX)));
     let is_explained = states.clone().any(|state| {
         let mut users = (*state.users).clone();
-        users.execute(request, Index::ZERO, Time::ZERO).map_err(etcd_text) == reply
+        users.execute(request, Index::ZERO, Time::ZERO).map_err(etcd_error_text) == reply
             && states.clone().any(|other| *other.users == users)
     });
-    ensure!(is_explained, "{} gives {}, or has another effect than in the model", cited(&request), cited(&reply));
+    ensure!(
+        is_explained,
+        "{} gives {}, or has another effect than in the model",
+        format_for_violation(&request),
+        format_for_violation(&reply)
+    );
     Ok(())
 }
 

@@ -151,7 +151,7 @@ pub struct Context {
 
 impl Context {
     /// Checks that a reply's revision is at least the highest one that was executed before the call began.
-    pub fn check_fresh(&self, revision: i64) -> Verdict {
+    pub fn check_revision_is_fresh(&self, revision: i64) -> Verdict {
         ensure!(revision >= self.executed, "revision {revision} is stale: {} was executed before", self.executed);
         Ok(())
     }

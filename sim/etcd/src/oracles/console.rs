@@ -1,8 +1,8 @@
 //! Checks the replies of the services that Ios offers in addition to etcd's. The web console uses these services.
 
 use super::{
-    Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, decode, ensure, executed_revision, limits_replies,
-    model::entry_of, or_check_failure,
+    Context, EtcdCheck, Failure, Reason, Reply, Verdict, decode, ensure, executed_revision, format_for_violation,
+    has_lowered_reply_limit, model::entry_of, or_check_failure,
 };
 use bytes::Bytes;
 use iosdb_core::{Index, LeaseId};
@@ -21,7 +21,7 @@ pub struct Undo {
 }
 
 fn check_failure(event: &Event<'_>, failure: &Failure) -> Verdict {
-    if failure.is(Reason::ReplyTooLong) && limits_replies(event.scenario) { Ok(()) } else { failure.check() }
+    if failure.is(Reason::ReplyTooLong) && has_lowered_reply_limit(event.scenario) { Ok(()) } else { failure.check() }
 }
 
 /// Checks that the reply to a read agrees with the model's reply in some state during the call.
@@ -38,15 +38,17 @@ pub(super) fn check_read(
     let mut states = event.model().states_during((context.executed_index, Index(u64::MAX)));
     let is_explained =
         states.any(|state| match iosdb_store::Reply::decode(&event.model().model.read(state, operation)) {
-            Ok(iosdb_store::Reply::Outcomes(expected)) => agrees(reply, &expected[0], rows_max).unwrap_or(false),
+            Ok(iosdb_store::Reply::Outcomes(expected)) => {
+                agrees_with_model(reply, &expected[0], rows_max).unwrap_or(false)
+            }
             _ => reply.is_err(),
         });
-    ensure!(is_explained, "no state during the call gives {}", cited(&reply));
+    ensure!(is_explained, "no state during the call gives {}", format_for_violation(&reply));
     Ok(())
 }
 
 /// Whether `reply` is the protobuf form of the store's reply `expected`.
-fn agrees(reply: &Reply<Bytes>, expected: &OperationReply<'_>, rows_max: u32) -> Reply<bool> {
+fn agrees_with_model(reply: &Reply<Bytes>, expected: &OperationReply<'_>, rows_max: u32) -> Reply<bool> {
     Ok(match expected {
         OperationReply::Number(revision) => decode::<pb::RevisionResponse>(reply)?.revision.cast_signed() == *revision,
         OperationReply::Changes(page) => {
@@ -126,7 +128,7 @@ impl EtcdCheck {
                 lock.holders.iter().chain(&lock.waiters).map(|contender| (contender.token, &contender.key)),
             );
             let has_holders = lock.holders.len() == queue.len().min(lock.permits as usize);
-            ensure!(queue.is_sorted() && has_holders, "a queue is listed as {}", cited(lock));
+            ensure!(queue.is_sorted() && has_holders, "a queue is listed as {}", format_for_violation(lock));
             listed.extend(queue);
         }
         let requests_at = |revision| -> BTreeSet<_> {
@@ -140,7 +142,7 @@ impl EtcdCheck {
             .all(|request| listed.contains(request));
         let has_only_real_requests =
             listed.iter().all(|request| requests_at(request.0.max(context.executed)).contains(request));
-        ensure!(is_complete && has_only_real_requests, "the locks are listed as {}", cited(&locks));
+        ensure!(is_complete && has_only_real_requests, "the locks are listed as {}", format_for_violation(&locks));
         Ok(())
     }
 
@@ -159,7 +161,7 @@ impl EtcdCheck {
             Err(failure) => return check_failure(event, failure),
         };
         let has_scope = if last == 0 { reply.last_revision >= context.executed } else { reply.last_revision == last };
-        ensure!(has_scope && (!is_dry_run || reply.revision == 0), "the reply is {}", cited(reply));
+        ensure!(has_scope && (!is_dry_run || reply.revision == 0), "the reply is {}", format_for_violation(reply));
         let revisions = &self.revisions;
         let keys = revisions.events(first, reply.last_revision).iter().map(|event| &entry_of(event).key);
         let is_covered = |key: &&Bytes| key.starts_with(prefix.as_bytes()) && (!reply.more || **key < reply.cursor);
@@ -167,7 +169,11 @@ impl EtcdCheck {
         let count = |action: Action| reply.steps.iter().filter(|step| step.action == action.name()).count() as i64;
         let counts = [Action::Restore, Action::Delete, Action::Conflict].map(count);
         let is_in_scope = reply.steps.iter().all(|step| changed.contains(&step.key));
-        ensure!(is_in_scope && counts == [reply.restored, reply.deleted, reply.conflicts], "it gives {}", cited(reply));
+        ensure!(
+            is_in_scope && counts == [reply.restored, reply.deleted, reply.conflicts],
+            "it gives {}",
+            format_for_violation(reply)
+        );
         let later_revisions =
             revisions.events(context.executed, i64::MAX).iter().map(|event| entry_of(event).mod_revision);
         for key in changed {
@@ -178,8 +184,8 @@ impl EtcdCheck {
             ensure!(
                 is_restored || is_skipped,
                 "{} is not as before revision {first}, after {}",
-                cited(&key),
-                cited(reply)
+                format_for_violation(&key),
+                format_for_violation(reply)
             );
         }
         Ok(())

@@ -8,7 +8,8 @@
 //!   is executed in order, so a later call cannot take effect before those revisions.
 
 use super::{
-    Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, decode, ensure, executed_revision, limits_replies,
+    Context, EtcdCheck, Failure, Reason, Reply, Verdict, decode, ensure, executed_revision, format_for_violation,
+    has_lowered_reply_limit,
     model::{Execution, entry_of},
     revision_of,
 };
@@ -28,9 +29,9 @@ use iosdb_sim::internals::{
 };
 
 /// The ranges, puts and deletions of a request, in all branches.
-fn leaves(request: &Request) -> Vec<&Request> {
+fn leaf_requests(request: &Request) -> Vec<&Request> {
     let Request::RequestTxn(TxnRequest { success, failure, .. }) = request else { return vec![request] };
-    success.iter().chain(failure).filter_map(|operation| operation.request.as_ref()).flat_map(leaves).collect()
+    success.iter().chain(failure).filter_map(|operation| operation.request.as_ref()).flat_map(leaf_requests).collect()
 }
 
 /// The ranges, puts and deletions that were executed, with their responses.
@@ -47,7 +48,7 @@ fn executed_leaves<'a>(request: &'a Request, response: &'a Response) -> Vec<(&'a
 }
 
 fn is_serializable(request: &Request) -> bool {
-    let leaves = leaves(request);
+    let leaves = leaf_requests(request);
     !leaves.is_empty() && leaves.iter().all(|leaf| matches!(leaf, Request::RequestRange(range) if range.serializable))
 }
 
@@ -81,7 +82,7 @@ impl EtcdCheck {
             }
             Err(failure) => self.check_kv_failure(event, context, request, &failure),
         };
-        verdict.map_err(|violation| format!("{violation}, for {}", cited(request)))
+        verdict.map_err(|violation| format!("{violation}, for {}", format_for_violation(request)))
     }
 
     /// The chunks of `RangeStream` must add up to the reply of `Range`, and only the last chunk may set fields other
@@ -104,7 +105,7 @@ impl EtcdCheck {
         kvs.append(&mut chunk.kvs);
         let Some(header) = chunk.header.take() else {
             *pairs = Some(kvs);
-            ensure!(chunk == RangeResponse::default(), "a chunk before the last has {}", cited(&chunk));
+            ensure!(chunk == RangeResponse::default(), "a chunk before the last has {}", format_for_violation(&chunk));
             return Ok(());
         };
         let response = Response::ResponseRange(RangeResponse { kvs, ..chunk });
@@ -150,7 +151,7 @@ impl EtcdCheck {
         }
         let base = revision - i64::from(has_written);
         if is_linearizable {
-            context.check_fresh(base)?;
+            context.check_revision_is_fresh(base)?;
         }
         let revisions = &self.revisions;
         let mut execution = Execution::new(revisions, base);
@@ -161,14 +162,14 @@ impl EtcdCheck {
         ensure!(
             *response == expected,
             "the reply at revision {revision} is {}, not {}",
-            cited(response),
-            cited(&expected)
+            format_for_violation(response),
+            format_for_violation(&expected)
         );
         let changes = revisions.events(base + 1, revision).iter().map(|event| {
             (entry_of(event).key.clone(), Some(entry_of(event).clone()).filter(|_| event.r#type() == EventType::Put))
         });
         let changes = changes.collect();
-        ensure!(execution.writes == changes, "revision {revision} has the changes {}", cited(&changes));
+        ensure!(execution.writes == changes, "revision {revision} has the changes {}", format_for_violation(&changes));
         Ok(())
     }
 
@@ -195,9 +196,11 @@ impl EtcdCheck {
             !is_too_large || !matches!(request, Request::RequestRange(_)),
             "a range is refused as too large, instead of being read in pages"
         );
-        for leaf in leaves(request) {
+        for leaf in leaf_requests(request) {
             match leaf {
-                Request::RequestRange(_) if failure.is(Reason::ReplyTooLong) && limits_replies(event.scenario) => {
+                Request::RequestRange(_)
+                    if failure.is(Reason::ReplyTooLong) && has_lowered_reply_limit(event.scenario) =>
+                {
                     return Ok(());
                 }
                 Request::RequestRange(range)
@@ -254,7 +257,7 @@ impl EtcdCheck {
             Ok(reply) => {
                 ensure!(revision > context.compacted, "revision {revision} is compacted twice");
                 ensure!(revision <= self.compacted, "revision {revision} is not compacted");
-                context.check_fresh(revision_of(reply.header)?)
+                context.check_revision_is_fresh(revision_of(reply.header)?)
             }
             Err(failure) if failure.is(Reason::Compacted) && revision <= self.compacted => Ok(()),
             Err(failure) if failure.is(Reason::FutureRevision) && revision > context.executed => Ok(()),

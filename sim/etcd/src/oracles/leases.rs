@@ -12,8 +12,8 @@
 //!   lock must complete.
 
 use super::{
-    Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, ensure, executed_revision, limits_replies,
-    model::entry_of, or_check_failure, revision_of,
+    Context, EtcdCheck, Failure, Reason, Reply, Verdict, ensure, executed_revision, format_for_violation,
+    has_lowered_reply_limit, model::entry_of, or_check_failure, revision_of,
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Nanos, Time};
@@ -61,7 +61,7 @@ pub struct Lease {
 /// etcd. Native clients that take locks share it too, unless they use a semaphore, which etcd does not have.
 pub fn queue_name(scenario: &Scenario) -> &'static str {
     let workload = &scenario.workload;
-    if workload.shared_keys && !matches!(workload.claim, LockRequestKind::Semaphore(_)) {
+    if workload.shared_keys && !matches!(workload.lock_kind, LockRequestKind::Semaphore(_)) {
         LOCK_NAME
     } else {
         "etcd/queue"
@@ -78,14 +78,14 @@ impl EtcdCheck {
 
     /// Checks a reply which says that a lease does not exist.
     pub(super) fn check_lease_gone(&mut self, event: &Event<'_>, id: i64) -> Verdict {
-        ensure!(!self.must_exist(event, id), "lease {id} has ended before its TTL has passed");
+        ensure!(!self.lease_must_exist(event, id), "lease {id} has ended before its TTL has passed");
         self.leases.entry(id).or_default().ended_at.get_or_insert(event.now);
         Ok(())
     }
 
     /// Whether the lease is guaranteed to exist now. The client may count the TTL from when it sent a refresh, because
     /// the refresh is executed later, and log time runs no faster than the fastest clock.
-    fn must_exist(&self, event: &Event<'_>, id: i64) -> bool {
+    fn lease_must_exist(&self, event: &Event<'_>, id: i64) -> bool {
         self.leases.get(&id).is_some_and(|lease| !lease.is_revocation_sent && event.now < lease.valid_until)
             && event.scenario.has_steady_clocks(SKEW_MAX_PPM)
     }
@@ -102,10 +102,14 @@ impl EtcdCheck {
         reply: Reply<LeaseGrantResponse>,
     ) -> Verdict {
         let reply = or_check_failure!(reply);
-        ensure!(reply.ttl == TTL && reply.id != 0 && [0, reply.id].contains(&id), "wrong grant: {}", cited(&reply));
+        ensure!(
+            reply.ttl == TTL && reply.id != 0 && [0, reply.id].contains(&id),
+            "wrong grant: {}",
+            format_for_violation(&reply)
+        );
         let lease = Lease { granted_at: event.now, valid_until: context.began_at + RELIABLE_TTL, ..Lease::default() };
         ensure!(self.leases.insert(reply.id, lease).is_none(), "lease {} is granted twice", reply.id);
-        context.check_fresh(revision_of(reply.header)?)
+        context.check_revision_is_fresh(revision_of(reply.header)?)
     }
 
     pub(super) fn check_keep_alive(
@@ -148,7 +152,7 @@ impl EtcdCheck {
             let reply = or_check_failure!(reply);
             self.check_lease_exists(context, id)?;
             let keys = self.keys_of_lease(id, revision_of(reply.header)?);
-            ensure!(keys.is_empty(), "the revoked lease {id} still has the keys {}", cited(&keys));
+            ensure!(keys.is_empty(), "the revoked lease {id} still has the keys {}", format_for_violation(&keys));
         }
         self.check_lease_gone(event, id)
     }
@@ -162,7 +166,7 @@ impl EtcdCheck {
     ) -> Verdict {
         let mut reply = or_check_failure!(reply);
         let revision = revision_of(reply.header)?;
-        context.check_fresh(revision)?;
+        context.check_revision_is_fresh(revision)?;
         if reply.ttl == -1 {
             return self.check_lease_gone(event, id);
         }
@@ -171,7 +175,7 @@ impl EtcdCheck {
         ensure!(
             has_valid_times && reply.keys == self.keys_of_lease(id, revision),
             "wrong TTL or keys in the reply {}",
-            cited(&reply)
+            format_for_violation(&reply)
         );
         self.check_lease_exists(context, id)
     }
@@ -182,7 +186,9 @@ impl EtcdCheck {
         context: &Context,
         reply: Reply<LeaseLeasesResponse>,
     ) -> Verdict {
-        if limits_replies(event.scenario) && reply.as_ref().is_err_and(|failure| failure.is(Reason::ReplyTooLong)) {
+        if has_lowered_reply_limit(event.scenario)
+            && reply.as_ref().is_err_and(|failure| failure.is(Reason::ReplyTooLong))
+        {
             return Ok(());
         }
         let reply = or_check_failure!(reply);
@@ -191,7 +197,7 @@ impl EtcdCheck {
             if reply.leases.iter().any(|lease| lease.id == *id) {
                 self.check_lease_exists(context, *id)?;
             } else {
-                ensure!(!self.must_exist(event, *id), "lease {id} is missing");
+                ensure!(!self.lease_must_exist(event, *id), "lease {id} is missing");
             }
         }
         Ok(())
@@ -232,8 +238,8 @@ impl EtcdCheck {
                 ensure!(
                     leader == expected,
                     "the leader is {}, but the reply says {}",
-                    cited(&expected),
-                    cited(&leader)
+                    format_for_violation(&expected),
+                    format_for_violation(&leader)
                 );
                 Ok(())
             }
@@ -250,10 +256,14 @@ impl EtcdCheck {
         revision: i64,
         key: &Bytes,
     ) -> Result<LeaderKey, String> {
-        context.check_fresh(revision)?;
+        context.check_revision_is_fresh(revision)?;
         let head = self.head_of_queue(event, revision);
         let Some(head) = head.filter(|head| head.key == key && head.lease == lease) else {
-            return Err(format!("{} wins at revision {revision}, but the oldest key is {}", cited(&key), cited(&head)));
+            return Err(format!(
+                "{} wins at revision {revision}, but the oldest key is {}",
+                format_for_violation(&key),
+                format_for_violation(&head)
+            ));
         };
         let leader =
             LeaderKey { name: queue_name(event.scenario).into(), key: key.clone(), rev: head.create_revision, lease };
@@ -264,9 +274,9 @@ impl EtcdCheck {
     }
 
     /// Whether a client has acquired the lock or won the election with this key, and may still rely on that.
-    pub(super) fn is_held(&self, event: &Event<'_>, key: &[u8]) -> bool {
+    pub(super) fn is_lock_held(&self, event: &Event<'_>, key: &[u8]) -> bool {
         let mut held_keys = self.leases.values().filter_map(|lease| lease.held_key.as_ref());
-        held_keys.any(|held| held.key == key && self.must_exist(event, held.lease))
+        held_keys.any(|held| held.key == key && self.lease_must_exist(event, held.lease))
     }
 
     /// Checks that each lock holder's key is still the oldest, unless the holder's lease may have expired or been
@@ -276,10 +286,10 @@ impl EtcdCheck {
         for held_key in self.leases.values().filter_map(|lease| lease.held_key.as_ref()) {
             let is_head = head.is_some_and(|head| head.create_revision == held_key.rev);
             ensure!(
-                is_head || !self.must_exist(event, held_key.lease),
+                is_head || !self.lease_must_exist(event, held_key.lease),
                 "{} has lost its lock to {}",
-                cited(&held_key.key),
-                cited(&head)
+                format_for_violation(&held_key.key),
+                format_for_violation(&head)
             );
         }
         Ok(())
@@ -312,8 +322,12 @@ impl EtcdCheck {
     ) -> Verdict {
         let ResignResponse { header } = or_check_failure!(reply);
         let revision = revision_of(header)?;
-        ensure!(!self.key_exists_at(leader, revision), "{} still exists after its release", cited(&leader.key));
-        context.check_fresh(revision).and_then(|()| self.check_holders(event))
+        ensure!(
+            !self.key_exists_at(leader, revision),
+            "{} still exists after its release",
+            format_for_violation(&leader.key)
+        );
+        context.check_revision_is_fresh(revision).and_then(|()| self.check_holders(event))
     }
 
     pub(super) fn check_proclamation(
@@ -339,7 +353,12 @@ impl EtcdCheck {
         let written = self.revisions.events(revision, revision).first().map(entry_of);
         let expected = (value, leader.rev, leader.lease);
         let is_right = written.is_some_and(|entry| (&entry.value, entry.create_revision, entry.lease) == expected);
-        ensure!(is_right, "the proclamation of {} writes {}", cited(leader), cited(&written));
+        ensure!(
+            is_right,
+            "the proclamation of {} writes {}",
+            format_for_violation(leader),
+            format_for_violation(&written)
+        );
         Ok(())
     }
 
@@ -349,10 +368,10 @@ impl EtcdCheck {
         ensure!(
             reply.kv.as_ref() == head,
             "the leader at revision {revision} is {}, but the reply says {}",
-            cited(&head),
-            cited(&reply.kv)
+            format_for_violation(&head),
+            format_for_violation(&reply.kv)
         );
-        context.check_fresh(revision)
+        context.check_revision_is_fresh(revision)
     }
 
     pub(super) fn check_leader_reply(
@@ -384,7 +403,11 @@ impl EtcdCheck {
     ) -> Verdict {
         let reply = or_check_failure!(reply);
         let modified = reply.kv.as_ref().map_or((0, 0), |entry| (entry.create_revision, entry.mod_revision));
-        ensure!(std::mem::replace(last_modified, modified) < modified, "an observer sees {} again", cited(&reply.kv));
+        ensure!(
+            std::mem::replace(last_modified, modified) < modified,
+            "an observer sees {} again",
+            format_for_violation(&reply.kv)
+        );
         self.check_leader(event, context, &reply)
     }
 }

@@ -1,6 +1,6 @@
 //! Checks the replies of etcd's `Cluster` and `Maintenance` services.
 
-use super::{Context, EtcdCheck, Reason, Reply, Verdict, cited, ensure, or_check_failure, revision_of};
+use super::{Context, EtcdCheck, Reason, Reply, Verdict, ensure, format_for_violation, or_check_failure, revision_of};
 use iosdb_core::{Epoch, NodeId};
 use iosdb_gateway::messages::etcdserverpb::{
     HashKvResponse, HashResponse, Member, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
@@ -21,8 +21,12 @@ impl EtcdCheck {
         let members_at_start = event.scenario.cluster.nodes - event.scenario.cluster.spares;
         let initial_ids = 1..=u64::from(members_at_start);
         let is_unchanged = event.ghost.last_epoch().0 == 0;
-        ensure!(!is_unchanged || !linearizable || voters.eq(initial_ids), "the members are {}", cited(&members));
-        if linearizable { context.check_fresh(revision_of(header)?) } else { Ok(()) }
+        ensure!(
+            !is_unchanged || !linearizable || voters.eq(initial_ids),
+            "the members are {}",
+            format_for_violation(&members)
+        );
+        if linearizable { context.check_revision_is_fresh(revision_of(header)?) } else { Ok(()) }
     }
 
     /// A membership change may be rejected with many different messages, so only a successful reply is checked.
@@ -73,10 +77,14 @@ impl EtcdCheck {
         let status: StatusResponse = or_check_failure!(reply);
         let reports_no_leader = status.errors.iter().any(|error| Reason::of(error) == Reason::NoLeader);
         let is_valid_leader = status.leader <= u64::from(event.scenario.cluster.nodes);
-        ensure!(is_valid_leader && reports_no_leader == (status.leader == 0), "the status is {}", cited(&status));
+        ensure!(
+            is_valid_leader && reports_no_leader == (status.leader == 0),
+            "the status is {}",
+            format_for_violation(&status)
+        );
         // etcd's tools divide by these sizes, so none of them may be 0.
         let has_sizes = (1..=status.db_size).contains(&status.db_size_in_use) && status.db_size_quota > 0;
-        ensure!(has_sizes, "the status has a size that etcd never reports: {}", cited(&status));
+        ensure!(has_sizes, "the status has a size that etcd never reports: {}", format_for_violation(&status));
         Ok(())
     }
 
@@ -90,7 +98,7 @@ impl EtcdCheck {
         let SnapshotResponse { header, remaining_bytes, .. } = or_check_failure!(reply);
         let has_grown = remaining.replace(remaining_bytes).is_some_and(|before| before < remaining_bytes);
         ensure!(!has_grown, "a snapshot's `remaining_bytes` has grown");
-        if self.had_leader(context) { context.check_fresh(revision_of(header)?) } else { Ok(()) }
+        if self.had_leader(context) { context.check_revision_is_fresh(revision_of(header)?) } else { Ok(()) }
     }
 
     pub(super) fn check_latest_hash(&mut self, reply: Reply<HashResponse>) -> Verdict {

@@ -32,7 +32,7 @@ use iosdb_sim::{
     Oracle, Scenario, Violation,
     internals::{
         coverage::sometimes,
-        describe::cited,
+        describe::format_for_violation,
         oracles::{Event, Kind, view::is_gateway},
         scenario::GatewayLimits,
     },
@@ -63,7 +63,7 @@ pub struct EtcdCheck {
     pub compacted: i64,
     /// For each gateway: when it last saw that its member had no leader.
     leaderless_at: BTreeMap<NodeId, Time>,
-    setbacks: BTreeMap<NodeId, progress::Setbacks>,
+    delay_causes: BTreeMap<NodeId, progress::DelayCauses>,
     pub leases: BTreeMap<i64, leases::Lease>,
     /// The first hash that was reported for each revision.
     hashes: BTreeMap<i64, u32>,
@@ -100,9 +100,9 @@ impl EtcdCheck {
 
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
-            Kind::Changed(change) => {
+            Kind::StoreChanged(change) => {
                 self.revisions.record(change);
-                if change.deleted && self.is_held(event, change.pair.key) {
+                if change.deleted && self.is_lock_held(event, change.pair.key) {
                     let key = change.pair.key.escape_ascii();
                     return event.violation(Oracle::Lock, format!("{key} is deleted while its client holds the lock"));
                 }
@@ -112,14 +112,16 @@ impl EtcdCheck {
             Kind::Replied { id, connection, response: ClientResponse::Rejected { rejection, .. } }
                 if is_gateway(connection) =>
             {
-                self.on_setback(event, id, Some(rejection));
+                self.on_rejection_or_disconnect(event, id, Some(rejection));
             }
-            Kind::ConnectionClosed { id, connection } if is_gateway(connection) => self.on_setback(event, id, None),
-            Kind::Stops(id) => {
-                let setbacks = self.setbacks.entry(id).or_default();
-                setbacks.backoff_until = Time::ZERO;
-                setbacks.leaderless_since = None;
-                setbacks.unavailable_at = Some(event.now);
+            Kind::ConnectionClosed { id, connection } if is_gateway(connection) => {
+                self.on_rejection_or_disconnect(event, id, None)
+            }
+            Kind::MemberExiting(id) => {
+                let delay_causes = self.delay_causes.entry(id).or_default();
+                delay_causes.backoff_until = Time::ZERO;
+                delay_causes.leaderless_since = None;
+                delay_causes.unavailable_at = Some(event.now);
             }
             _ => {}
         }
@@ -129,12 +131,12 @@ impl EtcdCheck {
     pub fn observe_etcd(&mut self, event: &Event<'_>, etcd_event: &EtcdEvent) -> Result<(), Violation> {
         match *etcd_event {
             EtcdEvent::GatewayIterationBegan { id, has_leader, is_learner, is_available, oldest } => {
-                self.setbacks.entry(id).or_default().is_unavailable = !is_available;
+                self.delay_causes.entry(id).or_default().is_unavailable = !is_available;
                 if !is_available {
-                    self.setbacks.entry(id).or_default().unavailable_at = Some(event.now);
+                    self.delay_causes.entry(id).or_default().unavailable_at = Some(event.now);
                 }
                 if is_learner {
-                    self.setbacks.entry(id).or_default().learner_at = Some(event.now);
+                    self.delay_causes.entry(id).or_default().learner_at = Some(event.now);
                 }
                 if !has_leader {
                     self.leaderless_at.insert(id, event.now);
@@ -197,7 +199,7 @@ impl EtcdCheck {
         reply: &Reply<Bytes>,
     ) -> Result<(), (Oracle, String)> {
         if matches!(reply, Ok(_) | Err(Failure::Error(..))) {
-            event.count(context.oracle);
+            event.count_check(context.oracle);
         }
         if let Err(Failure::Rejected(reason, _)) = *reply {
             let has_only_quota = event.scenario.may_reject_puts() && !event.scenario.workload.alarms;
@@ -216,10 +218,12 @@ impl EtcdCheck {
             return Err((Oracle::Permissions, "the call is denied".into()));
         }
         let key = (context.client, context.id);
-        if let Some(failure) =
-            reply.as_ref().err().filter(|failure| !self.has_cause(event, context, &self.calls[&key], failure))
+        if let Some(failure) = reply
+            .as_ref()
+            .err()
+            .filter(|failure| !self.is_failure_justified(event, context, &self.calls[&key], failure))
         {
-            return Err((Oracle::Availability, format!("nothing justifies {}", cited(failure))));
+            return Err((Oracle::Availability, format!("nothing justifies {}", format_for_violation(failure))));
         }
         let mut call = self.calls.remove(&key).expect("a reply belongs to a call");
         let header = reply.as_ref().map_or(Ok(()), |bytes| self.check_header(event, context, bytes));
@@ -308,7 +312,7 @@ impl EtcdCheck {
 /// Checks that an invalid request fails with the expected error, or with a generic error that any call may get.
 fn check_rejected(reason: Reason, reply: Reply<()>) -> Verdict {
     match reply {
-        Ok(_) => Err(format!("an invalid request succeeds instead of failing with {}", cited(&reason))),
+        Ok(_) => Err(format!("an invalid request succeeds instead of failing with {}", format_for_violation(&reason))),
         Err(failure) if failure.is(reason) => Ok(()),
         Err(failure) => failure.check(),
     }
@@ -316,7 +320,7 @@ fn check_rejected(reason: Reason, reply: Reply<()>) -> Verdict {
 
 fn check_rejected_watch(reply: Reply<WatchResponse>) -> Verdict {
     let response = or_check_failure!(reply);
-    ensure!(response.created && response.canceled, "an invalid watch gets {}", cited(&response));
+    ensure!(response.created && response.canceled, "an invalid watch gets {}", format_for_violation(&response));
     Ok(())
 }
 
@@ -326,7 +330,7 @@ fn executed_revision(event: &Event<'_>) -> i64 {
 }
 
 /// Whether the scenario lowers the gateways' limit on reply length. No simulated reply reaches the default limit.
-fn limits_replies(scenario: &Scenario) -> bool {
+fn has_lowered_reply_limit(scenario: &Scenario) -> bool {
     scenario.cluster.gateway_limits.reply_bytes_max < GatewayLimits::default().reply_bytes_max
 }
 

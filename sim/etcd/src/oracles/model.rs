@@ -86,14 +86,14 @@ impl Revisions {
 pub struct Execution<'a> {
     revisions: &'a Revisions,
     /// The revision before the request.
-    base: i64,
+    base_revision: i64,
     /// The entries that the request has written so far, by key; `None` for a deletion.
     pub writes: BTreeMap<Bytes, Option<KeyValue>>,
 }
 
 impl<'a> Execution<'a> {
     pub fn new(revisions: &'a Revisions, base: i64) -> Self {
-        Self { revisions, base, writes: BTreeMap::new() }
+        Self { revisions, base_revision: base, writes: BTreeMap::new() }
     }
 
     /// Returns `None` if a put sets `ignore_value` or `ignore_lease` for a key that does not exist.
@@ -108,12 +108,15 @@ impl<'a> Execution<'a> {
 
     /// The header of an operation within a transaction.
     fn header(&self) -> Option<ResponseHeader> {
-        Some(ResponseHeader { revision: self.base + i64::from(!self.writes.is_empty()), ..Default::default() })
+        Some(ResponseHeader { revision: self.base_revision + i64::from(!self.writes.is_empty()), ..Default::default() })
     }
 
     /// The entries of a range after the writes so far.
-    fn current(&self, first: &[u8], end: &[u8]) -> Vec<KeyValue> {
-        let old = self.revisions.entries(first, end, self.base).filter(|entry| !self.writes.contains_key(&entry.key));
+    fn current_entries(&self, first: &[u8], end: &[u8]) -> Vec<KeyValue> {
+        let old = self
+            .revisions
+            .entries(first, end, self.base_revision)
+            .filter(|entry| !self.writes.contains_key(&entry.key));
         let new = self.writes.values().flatten().filter(|entry| contains(first, end, &entry.key));
         let mut entries: Vec<KeyValue> = old.chain(new).cloned().collect();
         entries.sort_by(|left, right| left.key.cmp(&right.key));
@@ -122,7 +125,7 @@ impl<'a> Execution<'a> {
 
     fn range(&self, range: &RangeRequest) -> RangeResponse {
         let mut kvs = match range.revision {
-            ..=0 => self.current(&range.key, &range.range_end),
+            ..=0 => self.current_entries(&range.key, &range.range_end),
             revision => self.revisions.entries(&range.key, &range.range_end, revision).cloned().collect(),
         };
         let count = kvs.len() as i64;
@@ -158,8 +161,8 @@ impl<'a> Execution<'a> {
     }
 
     fn put(&mut self, put: &PutRequest) -> Option<PutResponse> {
-        let old = self.current(&put.key, b"").pop();
-        let revision = self.base + 1;
+        let old = self.current_entries(&put.key, b"").pop();
+        let revision = self.base_revision + 1;
         let entry = KeyValue {
             key: put.key.clone(),
             value: if put.ignore_value { old.as_ref()?.value.clone() } else { put.value.clone() },
@@ -173,7 +176,7 @@ impl<'a> Execution<'a> {
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let old = self.current(&delete.key, &delete.range_end);
+        let old = self.current_entries(&delete.key, &delete.range_end);
         self.writes.extend(old.iter().map(|entry| (entry.key.clone(), None)));
         let deleted = old.len() as i64;
         DeleteRangeResponse { header: self.header(), deleted, prev_kvs: if delete.prev_kv { old } else { Vec::new() } }
@@ -211,7 +214,7 @@ impl<'a> Execution<'a> {
                 CompareResult::Greater => order == Ordering::Greater,
             }
         };
-        let mut entries = self.revisions.entries(&compare.key, &compare.range_end, self.base).peekable();
+        let mut entries = self.revisions.entries(&compare.key, &compare.range_end, self.base_revision).peekable();
         match entries.peek() {
             Some(_) => entries.all(holds_for),
             None => compare.target() != CompareTarget::Value && holds_for(&KeyValue::default()),

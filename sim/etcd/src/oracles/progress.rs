@@ -32,7 +32,7 @@ const REJECTION_DELAY_MAX: Nanos = Nanos::secs(1);
 
 /// What a gateway has seen of its member that would justify a delayed or failed call.
 #[derive(Default)]
-pub(super) struct Setbacks {
+pub(super) struct DelayCauses {
     /// When the member last rejected a request of the gateway, or closed one of its connections.
     at: Option<Time>,
     /// Until when the gateway may back off, on the member's clock.
@@ -49,7 +49,7 @@ pub(super) struct Setbacks {
 
 impl EtcdCheck {
     pub(super) fn observe_leader(&mut self, event: &Event<'_>, id: NodeId, has_leader: bool) {
-        let leaderless_since = &mut self.setbacks.entry(id).or_default().leaderless_since;
+        let leaderless_since = &mut self.delay_causes.entry(id).or_default().leaderless_since;
         if has_leader {
             *leaderless_since = None;
         } else if leaderless_since.is_none() {
@@ -62,7 +62,7 @@ impl EtcdCheck {
     pub(super) fn check_not_held_without_leader(&mut self, event: &Event<'_>, context: &Context) -> Verdict {
         let &Context { client, id, node, path, began_at, .. } = context;
         let call = self.calls.get_mut(&(client, id)).expect("an awaited call has begun");
-        let leaderless_since = self.setbacks.get(&node).and_then(|setbacks| setbacks.leaderless_since);
+        let leaderless_since = self.delay_causes.get(&node).and_then(|delay_causes| delay_causes.leaderless_since);
         let may_wait = !matches!(call.query, Query::Kv(_))
             || limits_resources(event.scenario)
             || event.availability().undisturbed_since(node) >= event.now;
@@ -82,7 +82,7 @@ impl EtcdCheck {
 
     /// Records that a member has rejected a request of its gateway, or has closed a connection if `rejection` is
     /// `None`. The gateway may then back off.
-    pub(super) fn on_setback(&mut self, event: &Event<'_>, id: NodeId, rejection: Option<&Rejection>) {
+    pub(super) fn on_rejection_or_disconnect(&mut self, event: &Event<'_>, id: NodeId, rejection: Option<&Rejection>) {
         let backoff = match rejection {
             Some(Rejection::NotReady) => WATCH_BACKOFF_MAX,
             Some(Rejection::Overloaded { retry_after } | Rejection::RateLimited { retry_after, .. }) => {
@@ -90,9 +90,9 @@ impl EtcdCheck {
             }
             _ => ClientOptions::default().backoff_max,
         };
-        let setbacks = self.setbacks.entry(id).or_default();
-        setbacks.at = Some(event.now);
-        setbacks.backoff_until = setbacks.backoff_until.max(event.cluster.local_time(id) + backoff);
+        let delay_causes = self.delay_causes.entry(id).or_default();
+        delay_causes.at = Some(event.now);
+        delay_causes.backoff_until = delay_causes.backoff_until.max(event.cluster.local_time(id) + backoff);
     }
 
     /// Checks that a gateway is not idle while a reply is due. Called at each sample for each call that is waiting only
@@ -104,14 +104,15 @@ impl EtcdCheck {
         let call = &self.calls[&(client, id)];
         // A new watch stream waits until its member has caught up, or until it is rejected.
         let is_new_watch = matches!(call.query, Query::Watch) && call.replies == 0;
-        let is_excused = is_new_watch && self.setbacks.get(&node).is_some_and(|setbacks| setbacks.is_unavailable)
+        let is_excused = is_new_watch
+            && self.delay_causes.get(&node).is_some_and(|delay_causes| delay_causes.is_unavailable)
             || limits_resources(event.scenario)
             || availability.undisturbed_since(node) >= event.now
             || availability.has_pending_gateway_request(node)
             || self
-                .setbacks
+                .delay_causes
                 .get(&node)
-                .is_some_and(|setbacks| setbacks.backoff_until >= event.cluster.local_time(node));
+                .is_some_and(|delay_causes| delay_causes.backoff_until >= event.cluster.local_time(node));
         if is_excused {
             return Ok(());
         }
@@ -119,7 +120,7 @@ impl EtcdCheck {
             self.oracle_demanding_reply(event, client, call, member.service().revision().0.cast_signed());
         let call = self.calls.get_mut(&(client, id)).expect("it was just read");
         call.idle_samples = if demanding_oracle.is_some() { call.idle_samples + 1 } else { 0 };
-        event.count(demanding_oracle.unwrap_or(Oracle::Wakeup));
+        event.count_check(demanding_oracle.unwrap_or(Oracle::Wakeup));
         match demanding_oracle.filter(|_| call.idle_samples > IDLE_SAMPLES_MAX) {
             Some(oracle) => event.violation(oracle, format!("c{client} waits in {path}, but {node} is idle")),
             None => Ok(()),
@@ -143,8 +144,14 @@ impl EtcdCheck {
     }
 
     /// Whether a generic failure (`Rejected` or `Unknown`) is justified by what happened during the call.
-    pub(super) fn has_cause(&self, event: &Event<'_>, context: &Context, call: &Call, failure: &Failure) -> bool {
-        let setbacks = self.setbacks.get(&context.node);
+    pub(super) fn is_failure_justified(
+        &self,
+        event: &Event<'_>,
+        context: &Context,
+        call: &Call,
+        failure: &Failure,
+    ) -> bool {
+        let delay_causes = self.delay_causes.get(&context.node);
         let began_at = Some(context.began_at);
         let limits = event.scenario.cluster.gateway_limits;
         let defaults = GatewayLimits::default();
@@ -153,11 +160,16 @@ impl EtcdCheck {
         match (reason, &call.query) {
             (Reason::CallClosed, Query::KeepAlive(ids)) => call.replies == ids.len(),
             (Reason::CallClosed, Query::Watch) => false,
-            (Reason::Learner, _) => setbacks.is_some_and(|setbacks| setbacks.learner_at >= began_at),
-            _ if has_own_timers(&call.query) || setbacks.is_some_and(|setbacks| setbacks.at >= began_at) => true,
+            (Reason::Learner, _) => delay_causes.is_some_and(|delay_causes| delay_causes.learner_at >= began_at),
+            _ if has_own_timers(&call.query)
+                || delay_causes.is_some_and(|delay_causes| delay_causes.at >= began_at) =>
+            {
+                true
+            }
             // The oracle `availability` checks that a healthy member does not stay unavailable.
             (Reason::NoLeader | Reason::RetryElsewhere, _) => {
-                !self.had_leader(context) || setbacks.is_some_and(|setbacks| setbacks.unavailable_at >= began_at)
+                !self.had_leader(context)
+                    || delay_causes.is_some_and(|delay_causes| delay_causes.unavailable_at >= began_at)
             }
             (Reason::TooManyRequests, _) => capacity(limits) != capacity(defaults),
             // Only half of the timeout is required, to allow for a fast clock. The gateway also fails a call whose

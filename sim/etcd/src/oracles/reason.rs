@@ -62,7 +62,10 @@ impl Reason {
             "etcdserver: invalid auth token" => Self::InvalidToken,
             _ if text.starts_with("limit `user") => Self::UserLimit,
             _ if text.contains("a browser") => Self::Browser,
-            _ => ENDINGS.iter().find(|(ending, _)| text.ends_with(ending)).map_or(Self::Other, |(_, reason)| *reason),
+            _ => REASONS_BY_SUFFIX
+                .iter()
+                .find(|(ending, _)| text.ends_with(ending))
+                .map_or(Self::Other, |(_, reason)| *reason),
         }
     }
 
@@ -80,7 +83,7 @@ impl Reason {
 }
 
 /// The reasons that are recognized by the end of the error message.
-const ENDINGS: &[(&str, Reason)] = &[
+const REASONS_BY_SUFFIX: &[(&str, Reason)] = &[
     ("etcdserver: user name is empty", Reason::Denied),
     ("etcdserver: invalid auth token", Reason::Denied),
     ("etcdserver: permission denied", Reason::Denied),

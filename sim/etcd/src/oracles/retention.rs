@@ -37,8 +37,8 @@ impl RetentionCheck {
         match event.kind {
             _ if retention.small_bytes == default.small_bytes && retention.time == default.time
                 || retention.store_bytes != default.store_bytes => {}
-            Kind::Changed(change) => _ = self.executed_at.insert(change.revision, event.now),
-            Kind::Requested { id, connection, request } if is_gateway(connection) => {
+            Kind::StoreChanged(change) => _ = self.executed_at.insert(change.revision, event.now),
+            Kind::RequestReceived { id, connection, request } if is_gateway(connection) => {
                 if let Body::Write { payload, .. } = &request.body
                     && let Some(Operation::Compact { revision }) = List::new(payload).items().next()
                     && !self.requested.contains(&revision)
@@ -61,7 +61,7 @@ impl RetentionCheck {
 mod tests {
     use super::*;
     use iosdb_core::{ConnectionId, Index, NodeId, Sequence, SessionId, message::ClientRequest};
-    use iosdb_sim::internals::oracles::fixture::{Fixture, violated};
+    use iosdb_sim::internals::oracles::fixture::{Fixture, violated_oracle_of};
     use iosdb_store::{Pair, encode_list};
 
     #[test]
@@ -71,7 +71,7 @@ mod tests {
         let revision = Revision(2);
         let pair = Pair { key: b"k", value: b"", metadata: Default::default() };
         let change = iosdb_store::Event { revision, pair, deleted: false, previous: None };
-        oracle.observe(&fixture.event(Kind::Changed(&change))).unwrap();
+        oracle.observe(&fixture.event(Kind::StoreChanged(&change))).unwrap();
         let session = SessionId { index: Index(1), position: 0 };
         let sequence = Sequence(1);
         let payload = encode_list(&[Operation::Compact { revision }]).into();
@@ -80,8 +80,8 @@ mod tests {
         let request = &ClientRequest::new(0, write);
         for (millis, expected) in [(900, Some(Oracle::Etcd)), (1000, None)] {
             fixture.now = Time::ZERO + Nanos::millis(millis);
-            let event = fixture.event(Kind::Requested { id: NodeId(0), connection, request });
-            assert_eq!(violated(oracle.observe(&event)), expected);
+            let event = fixture.event(Kind::RequestReceived { id: NodeId(0), connection, request });
+            assert_eq!(violated_oracle_of(oracle.observe(&event)), expected);
         }
     }
 }

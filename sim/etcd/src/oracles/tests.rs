@@ -9,7 +9,7 @@ use iosdb_gateway::messages::{
     etcdserverpb::{self as pb, request_op::Request},
     iospb,
 };
-use iosdb_sim::internals::oracles::fixture::{Fixture, violated};
+use iosdb_sim::internals::oracles::fixture::{Fixture, violated_oracle_of};
 use iosdb_store::{
     Measure, Operation, SizeQuery,
     auth::{AuthRequest, ROOT},
@@ -55,11 +55,11 @@ impl PendingCall {
 
     /// Passes a simulator event to the oracle. Like the following methods, returns the oracle that is violated, if any.
     fn observe(&mut self, kind: Kind<'_>) -> Option<Oracle> {
-        violated(self.oracle.observe(&self.fixture.event(kind)))
+        violated_oracle_of(self.oracle.observe(&self.fixture.event(kind)))
     }
 
     fn observe_etcd(&mut self, etcd_event: EtcdEvent) -> Option<Oracle> {
-        violated(self.oracle.observe_etcd(&self.fixture.event(Kind::Workload), &etcd_event))
+        violated_oracle_of(self.oracle.observe_etcd(&self.fixture.event(Kind::Workload), &etcd_event))
     }
 
     fn receive_reply(&mut self, reply: Reply<Bytes>) -> Option<Oracle> {

@@ -8,7 +8,7 @@
 //! not move the watch backwards either, because the client would then get events twice after resuming.
 
 use super::{
-    Context, EtcdCheck, Failure, Reason, Verdict, cited, ensure, limits_replies,
+    Context, EtcdCheck, Failure, Reason, Verdict, ensure, format_for_violation, has_lowered_reply_limit,
     model::{Revisions, contains, entry_of},
     revision_of,
 };
@@ -76,8 +76,8 @@ impl Watch {
         ensure!(
             events == expected,
             "revisions {next} to {last} have the events {}, not {}",
-            cited(&expected),
-            cited(&events)
+            format_for_violation(&expected),
+            format_for_violation(&events)
         );
         self.request.start_revision = last + 1;
         Ok(())
@@ -186,7 +186,7 @@ impl EtcdCheck {
         }
         watch.request.start_revision = revision + 1;
         let context = Context { began_at: watch.requested.0, executed: watch.requested.1, ..*context };
-        if self.had_leader(&context) { context.check_fresh(revision) } else { Ok(()) }
+        if self.had_leader(&context) { context.check_revision_is_fresh(revision) } else { Ok(()) }
     }
 
     /// Checks that the watch was canceled for a valid reason: its client requested that, its events were compacted, its
@@ -200,7 +200,7 @@ impl EtcdCheck {
     ) -> Verdict {
         if response.compact_revision == 0 {
             let is_too_long =
-                limits_replies(event.scenario) && Reason::of(&response.cancel_reason) == Reason::EventsTooLong;
+                has_lowered_reply_limit(event.scenario) && Reason::of(&response.cancel_reason) == Reason::EventsTooLong;
             let is_denied = context.is_tenant && Reason::of(&response.cancel_reason).is_denial();
             // A member rejects a watch for a tenant that has exceeded its share of work. Simulated tenants do that only
             // if the scenario lowers `debt_work`.

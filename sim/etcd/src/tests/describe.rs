@@ -11,7 +11,7 @@ use iosdb_gateway::messages::{
 use iosdb_sim::{
     Oracle, Violation,
     internals::{
-        describe::{cited, summarize},
+        describe::{format_for_violation, summarize},
         world::trace_event::TraceEvent,
     },
 };
@@ -37,7 +37,8 @@ fn messages_of_etcd_read_as_commands_and_responses() {
 #[test]
 fn a_violation_stays_the_same_while_its_request_shrinks() {
     let [small, large] = [false, true].map(|prev_kv| {
-        let text = format!("a wrong reply, for {}", cited(&PutRequest { prev_kv, ..Default::default() }));
+        let text =
+            format!("a wrong reply, for {}", format_for_violation(&PutRequest { prev_kv, ..Default::default() }));
         Violation { oracle: Oracle::Etcd, time: iosdb_core::Time::ZERO, text }.property()
     });
     assert!(small == large && !small.is_empty(), "{small}, {large}");
@@ -60,8 +61,8 @@ fn check_traces(seeds: u64) {
             "seed {seed}\ncluster clients=4 restored=on\nrun 2s\nworkload ops=20 lockers=1 random_clients=2 undo=on \
              users=on etcd_clients=2 etcd_calls=30 etcd_watch_requests=10 etcd_lease_calls=20 etcd_rare_calls=30"
         );
-        let (events, outcome) =
-            world().listen(&text.parse().unwrap(), Vec::new(), |events, _, event| events.push(event.clone()));
+        let (events, outcome) = world()
+            .run_with_listener(&text.parse().unwrap(), Vec::new(), |events, _, event| events.push(event.clone()));
         assert_eq!(outcome.violation, None);
         let begun = events.iter().filter(|event| matches!(event, TraceEvent::OperationBegan { .. }));
         assert_eq!(begun.count() as u64, outcome.operations);

@@ -27,7 +27,8 @@ fn parse(lines: &str) -> Scenario {
 fn check_observers_change_nothing(reused: &mut World, scenario: &Scenario) {
     let outcome = world().run(scenario);
     assert_eq!(outcome.violation, None, "{scenario}");
-    let (trace, traced_outcome) = reused.listen(scenario, Vec::new(), |trace, _, event| trace.push(event.clone()));
+    let (trace, traced_outcome) =
+        reused.run_with_listener(scenario, Vec::new(), |trace, _, event| trace.push(event.clone()));
     assert_eq!(traced_outcome, outcome, "{scenario}");
     let mut sent = BTreeSet::new();
     let mut delivered_count = 0;
@@ -49,8 +50,8 @@ fn check_observers_change_nothing(reused: &mut World, scenario: &Scenario) {
         diagram(reused, "", "", scenario, Window { events_max: usize::MAX, ..Window::default() });
     assert_eq!((diagram_outcome, diagram.messages.len()), (traced_outcome, sent.len()), "{scenario}");
     let ends = || diagram.messages.iter().flat_map(|message| &message.ends);
-    assert_eq!(ends().filter(|end| end.how == CopyOutcome::Taken).count(), delivered_count, "{scenario}");
-    assert_eq!(ends().filter(|end| end.how == CopyOutcome::Lost).count(), lost_count, "{scenario}");
+    assert_eq!(ends().filter(|end| end.outcome == CopyOutcome::Taken).count(), delivered_count, "{scenario}");
+    assert_eq!(ends().filter(|end| end.outcome == CopyOutcome::Lost).count(), lost_count, "{scenario}");
     for message in &diagram.messages {
         assert!(!message.ends.is_empty(), "{message:?}");
         assert!(message.ends.iter().all(|end| (message.sent..=diagram.ended).contains(&end.at)), "{message:?}");
@@ -98,7 +99,7 @@ fn the_overview_counts_calls_as_the_summary_does() {
     let (diagram, outcome) = diagram(&mut world(), "", "", &scenario, Window::default());
     let periods = diagram.overview.periods;
     let sums = [0, 1, 2].map(|outcome_kind| periods.iter().map(|period| period.ends[outcome_kind]).sum::<u64>());
-    let [replied, not_done] = [Counter::AllAnswered, Counter::AllNotDone].map(|counter| outcome.counters.get(counter));
+    let [replied, not_done] = [Counter::AllReplied, Counter::AllNotDone].map(|counter| outcome.counters.get(counter));
     assert_eq!(sums, [replied, not_done, outcome.operations - replied - not_done]);
 }
 

@@ -72,7 +72,8 @@ impl Program {
         }
         let column_orders = model.symbols.iter().map(|symbol| vec![(0..symbol.parameters.len()).collect()]).collect();
         let mut planner = Planner { model: &model, column_orders };
-        let actions = signatures.iter().map(|signature| planner.action(signature)).collect::<Result<Vec<_>, _>>()?;
+        let actions =
+            signatures.iter().map(|signature| planner.plan_action(signature)).collect::<Result<Vec<_>, _>>()?;
         match model.actions.iter().find(|action| actions.iter().all(|plan| plan.name != action.name)) {
             Some(action) => Err(format!("`{}` has no signature", action.name)),
             None => Ok(Self { column_orders: planner.column_orders, actions, model }),
@@ -98,7 +99,7 @@ struct Planner<'m> {
 }
 
 impl Planner<'_> {
-    fn action(&mut self, signature: &str) -> Result<ActionPlan, String> {
+    fn plan_action(&mut self, signature: &str) -> Result<ActionPlan, String> {
         let model = self.model;
         let tokens: Vec<&str> = signature.split(['(', ',', ' ', ')']).filter(|token| !token.is_empty()).collect();
         let fits = |action: &&Action| {
@@ -118,44 +119,50 @@ impl Planner<'_> {
             restricted_parameters.clone_from(&open);
             restricted_parameters
                 .retain(|parameter| conditions.iter().any(|(formula, _)| mentions(formula, &[*parameter])));
-            guards.push((guard.name.clone(), self.search(restricted_parameters.clone(), conditions.clone(), None)));
+            guards
+                .push((guard.name.clone(), self.plan_search(restricted_parameters.clone(), conditions.clone(), None)));
         }
         if restricted_parameters != open {
             return Err(format!("no guard restricts an open parameter of `{signature}`"));
         }
-        let updates = action.updates.iter().map(|update| self.update(update)).collect();
+        let updates = action.updates.iter().map(|update| self.plan_update(update)).collect();
         Ok(ActionPlan { name: action.name.clone(), supplied_parameters, guards, updates })
     }
 
-    fn update(&mut self, Update { relation, arguments, variables, condition, adds }: &Update) -> Query {
+    fn plan_update(&mut self, Update { relation, arguments, variables, condition, adds }: &Update) -> Query {
         let is_present = Formula::Holds(*relation, arguments.clone());
         let formulas = (!adds).then_some(&is_present).into_iter().chain(condition);
         let conditions = formulas.flat_map(|formula| split((formula, true))).collect();
         let change = Query::Change { relation: *relation, arguments: arguments.clone(), adds: *adds };
-        self.search(variables.clone(), conditions, Some(change))
+        self.plan_search(variables.clone(), conditions, Some(change))
     }
 
     /// A query that searches for values of `unbound` that satisfy the conditions. The query runs `last` for each
     /// solution.
-    fn search(&mut self, unbound: Vec<VariableId>, conditions: Vec<Condition>, last: Option<Query>) -> Query {
+    fn plan_search(&mut self, unbound: Vec<VariableId>, conditions: Vec<Condition>, last: Option<Query>) -> Query {
         let (waiting, ready): (Vec<_>, Vec<_>) =
             conditions.into_iter().partition(|(formula, _)| mentions(formula, &unbound));
-        let mut queries: Vec<Query> = ready.into_iter().map(|condition| self.test(condition)).collect();
-        queries.extend(if unbound.is_empty() { last } else { Some(self.bind(unbound, waiting, last)) });
+        let mut queries: Vec<Query> = ready.into_iter().map(|condition| self.plan_test(condition)).collect();
+        queries.extend(if unbound.is_empty() { last } else { Some(self.plan_binding(unbound, waiting, last)) });
         if queries.len() == 1 { queries.remove(0) } else { Query::All(queries) }
     }
 
     /// Chooses where the next unbound variables get their values from, and plans the rest of the search.
-    fn bind(&mut self, mut unbound: Vec<VariableId>, mut conditions: Vec<Condition>, last: Option<Query>) -> Query {
+    fn plan_binding(
+        &mut self,
+        mut unbound: Vec<VariableId>,
+        mut conditions: Vec<Condition>,
+        last: Option<Query>,
+    ) -> Query {
         for position in 0..conditions.len() {
-            if let Some(mut scan) = self.scan(conditions[position], &unbound) {
+            if let Some(mut scan) = self.plan_scan(conditions[position], &unbound) {
                 conditions.remove(position);
                 scan.at_least = conditions
                     .iter()
                     .find_map(|condition| lower_bound(*condition, scan.variables[0], &unbound))
                     .cloned();
                 unbound.retain(|variable| !scan.variables.contains(variable));
-                return Query::Scan(scan, Box::new(self.search(unbound, conditions, last)));
+                return Query::Scan(scan, Box::new(self.plan_search(unbound, conditions, last)));
             }
             // The body of an `exists` may contain a relation that can be scanned. So the quantifier's variables are
             // added to this search, unless another condition mentions them too. The reason for this exception: two
@@ -166,17 +173,17 @@ impl Planner<'_> {
             {
                 unbound.extend(variables);
                 conditions.splice(position..=position, split((body, true)));
-                return self.search(unbound, conditions, last);
+                return self.plan_search(unbound, conditions, last);
             }
         }
         let variable = unbound.remove(0);
         let sort = self.model.variables[variable].sort;
-        Query::Enumerate(variable, sort, Box::new(self.search(unbound, conditions, last)))
+        Query::Enumerate(variable, sort, Box::new(self.plan_search(unbound, conditions, last)))
     }
 
     /// Plans a scan for a condition. That is possible if the condition requires a relation of the state to hold, and
     /// each unbound variable in the condition occurs exactly once, as a whole argument.
-    fn scan(&mut self, condition: Condition, unbound: &[VariableId]) -> Option<Scan> {
+    fn plan_scan(&mut self, condition: Condition, unbound: &[VariableId]) -> Option<Scan> {
         let (&Formula::Holds(relation, ref arguments), true) = condition else { return None };
         if !self.model.symbols[relation].is_state {
             return None;
@@ -201,9 +208,9 @@ impl Planner<'_> {
     }
 
     /// The query for a condition whose free variables all have values.
-    fn test(&mut self, (formula, wanted): Condition) -> Query {
+    fn plan_test(&mut self, (formula, wanted): Condition) -> Query {
         let mut search =
-            |variables: &[_], body, truth| (self.search(variables.to_vec(), split((body, truth)), None), truth);
+            |variables: &[_], body, truth| (self.plan_search(variables.to_vec(), split((body, truth)), None), truth);
         let (query, truth) = match formula {
             Formula::Exists(variables, body) => search(variables, body, true),
             Formula::Forall(variables, body) => search(variables, body, false),

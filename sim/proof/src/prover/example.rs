@@ -7,19 +7,19 @@ use super::{
     smt::State,
     solver::Solver,
 };
-use crate::model::{Formula, Model, Named, SortId, Symbol, SymbolId, VariableId};
+use crate::model::{Formula, Model, NamedFormula, SortId, Symbol, SymbolId, VariableId};
 use std::collections::BTreeSet;
 
 pub struct Example<'a> {
     /// The goal that is false in the example.
-    pub broken: Option<&'a Named>,
+    pub broken: Option<&'a NamedFormula>,
     /// The description of the example, for people to read.
     pub description: String,
 }
 
 /// Finds an example in which one of `goals` is false. `state` says where the goals are evaluated, such as in the
 /// initial state or after an action. Without goals, any example will do.
-pub fn find<'a>(model: &Model, state: State, goals: &[&'a Named]) -> Result<Option<Example<'a>>, String> {
+pub fn find<'a>(model: &Model, state: State, goals: &[&'a NamedFormula]) -> Result<Option<Example<'a>>, String> {
     for sizes in &model.example_sizes {
         let grounding = build_query(model, sizes, state, goals);
         let mut solver = Solver::start()?;
@@ -35,20 +35,20 @@ pub fn find<'a>(model: &Model, state: State, goals: &[&'a Named]) -> Result<Opti
 }
 
 /// The name of the proposition "`goal` is false".
-fn broken_proposition(goal: &Named) -> String {
+fn broken_proposition(goal: &NamedFormula) -> String {
     format!("broken.{}", goal.name)
 }
 
 /// Splits a goal into the variables of its outer `forall`, if any, and its body.
-fn split_forall(goal: &Named) -> (&[VariableId], &Formula) {
+fn split_forall(goal: &NamedFormula) -> (&[VariableId], &Formula) {
     if let Formula::Forall(variables, body) = &goal.formula { (variables, body) } else { (&[], &goal.formula) }
 }
 
 /// Builds the solver's input: the assumptions hold, and at least one goal is false (if there are goals). `sizes` has
 /// the number of values of each sort (type).
-fn build_query<'a>(model: &'a Model, sizes: &[usize], state: State, goals: &[&Named]) -> Grounding<'a> {
+fn build_query<'a>(model: &'a Model, sizes: &[usize], state: State, goals: &[&NamedFormula]) -> Grounding<'a> {
     let mut grounding = Grounding::new(model, sizes.to_vec());
-    let mut assumptions: Vec<&Named> = model.axioms.iter().chain(&model.example_rules).collect();
+    let mut assumptions: Vec<&NamedFormula> = model.axioms.iter().chain(&model.example_rules).collect();
     if !matches!(state, State::Initial) {
         assumptions.extend(&model.invariants);
     }
@@ -80,7 +80,7 @@ fn minimize(model: &Model, grounding: &Grounding, solver: &mut Solver) -> Result
         .flat_map(|(id, symbol)| grounding.tuples(&symbol.parameters).into_iter().map(move |tuple| fact(id, &tuple)))
         .collect();
     loop {
-        let truths = solver.true_among(&grounding.propositions)?;
+        let truths = solver.true_propositions_among(&grounding.propositions)?;
         let absent = any(facts.extract_if(.., |fact| !truths.contains(fact)));
         solver.send(&format!("(assert (not {absent})) (assert (not {}))", all(facts.clone())))?;
         if !solver.is_satisfiable()? {
@@ -97,7 +97,7 @@ struct Solution<'a> {
 }
 
 impl Solution<'_> {
-    fn describe(&self, state: State, broken: Option<&Named>) -> String {
+    fn describe(&self, state: State, broken: Option<&NamedFormula>) -> String {
         let [mut given, mut before, mut ghosts, mut step, mut after]: [Vec<String>; 5] = Default::default();
         for (id, symbol) in self.model.symbols.iter().enumerate().filter(|(_, symbol)| !self.is_arithmetic(symbol)) {
             let is_updated = matches!(state, State::After(action) if action.changes(id));

@@ -5,14 +5,14 @@ use super::{
     smt::{Smt, State},
     solver::Solver,
 };
-use crate::model::{Action, Model, Named};
+use crate::model::{Action, Model, NamedFormula};
 
 /// The claim that `goal` holds in `state` if the assumptions hold in the current state. `state` is the initial state,
 /// the current state itself, or the state after an action.
 pub struct Obligation<'a> {
     model: &'a Model,
-    assumptions: Vec<&'a Named>,
-    pub goal: &'a Named,
+    assumptions: Vec<&'a NamedFormula>,
+    pub goal: &'a NamedFormula,
     pub state: State<'a>,
 }
 
@@ -34,12 +34,17 @@ pub fn obligations(model: &Model) -> Result<Vec<Obligation<'_>>, String> {
 }
 
 /// The invariants that read a relation which `action` changes. The action trivially preserves all other invariants.
-pub fn affected_invariants<'a>(model: &'a Model, action: &'a Action) -> impl Iterator<Item = &'a Named> {
+pub fn affected_invariants<'a>(model: &'a Model, action: &'a Action) -> impl Iterator<Item = &'a NamedFormula> {
     model.invariants.iter().filter(|invariant| invariant.formula.reads(&|relation| action.changes(relation)))
 }
 
 impl<'a> Obligation<'a> {
-    pub fn new(model: &'a Model, lemmas: &'a [Named], goal: &'a Named, state: State<'a>) -> Result<Self, String> {
+    pub fn new(
+        model: &'a Model,
+        lemmas: &'a [NamedFormula],
+        goal: &'a NamedFormula,
+        state: State<'a>,
+    ) -> Result<Self, String> {
         let known = || model.invariants.iter().chain(lemmas);
         if let Some(name) = goal.using.iter().find(|name| !known().any(|known| known.name == **name)) {
             return Err(format!("{} uses {name}, which is neither an invariant nor an earlier lemma", goal.name));

@@ -10,7 +10,7 @@ mod solver;
 #[cfg(test)]
 mod tests;
 
-use crate::model::{Action, Model, Named};
+use crate::model::{Action, Model, NamedFormula};
 use induction::{Obligation, affected_invariants, obligations};
 use smt::State;
 use std::{num::NonZero, thread};
@@ -49,7 +49,7 @@ pub fn show_guards_needed(model: &Model) -> Result<Vec<String>, String> {
         let name = full_name(action, guard);
         let mut action = Action::clone(action);
         action.guards.retain(|other| other.name != guard.name);
-        let goals: Vec<&Named> = affected_invariants(model, &action).collect();
+        let goals: Vec<&NamedFormula> = affected_invariants(model, &action).collect();
         let example = example::find(model, State::After(&action), &goals)?;
         let Some((broken, description)) = example.and_then(|example| Some((example.broken?, example.description)))
         else {
@@ -74,7 +74,7 @@ pub fn remove_guard(model: &mut Model, name: &str) -> Result<(), String> {
     Err(format!("the model has no guard `{name}`. A name has the form ACTION.GUARD"))
 }
 
-fn full_name(action: &Action, guard: &Named) -> String {
+fn full_name(action: &Action, guard: &NamedFormula) -> String {
     format!("{}.{}", action.name, guard.name)
 }
 

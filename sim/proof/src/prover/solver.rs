@@ -64,7 +64,7 @@ impl Solver {
     }
 
     /// The Boolean constants among `names` that are true in the last solution.
-    pub fn true_among(&mut self, names: &[String]) -> Result<BTreeSet<String>, String> {
+    pub fn true_propositions_among(&mut self, names: &[String]) -> Result<BTreeSet<String>, String> {
         let response = self.send_request(&format!("(get-value ({}))", names.join(" ")))?;
         Ok(response.split(['(', ')']).filter_map(|pair| pair.strip_suffix(" true")).map(str::to_owned).collect())
     }

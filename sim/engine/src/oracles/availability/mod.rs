@@ -27,7 +27,7 @@
 use super::{Event, Kind, Verdict, view::is_gateway};
 use crate::{
     coverage::sometimes,
-    describe::cited,
+    describe::format_for_violation,
     oracle::{Oracle, Violation},
     rate::limits_resources,
     scenario::{Action, Scenario, faults::Component},
@@ -104,7 +104,7 @@ impl Tolerance {
                 _ => {}
             }
         }
-        let (distance, sync) = scenario.sites.slowest();
+        let (distance, sync) = scenario.sites.longest_distance_and_sync();
         let message = scenario.network.delay.1 + distance + link_delay.times(2);
         Self::new(scenario, message, scenario.disk.latency.1.max(sync) + disk_delay, pause)
     }
@@ -127,7 +127,7 @@ pub struct Availability {
     /// When a member last responded to a command with its result.
     command_served_at: Time,
     /// The number of members.
-    nodes: usize,
+    member_count: usize,
     /// For each ordered pair of members: when the latest disturbance of their link ends. The diagonal (a member
     /// paired with itself) records the disturbances of the members themselves.
     disturbed_until: Vec<Time>,
@@ -217,7 +217,7 @@ impl Availability {
             latest_epoch: (Epoch::ZERO, scenario.cluster.configuration().expect("the scenario has been checked")),
             may_fill_window: false,
             command_served_at: Time::ZERO,
-            nodes,
+            member_count: nodes,
             disturbed_until: vec![Time::ZERO; nodes * nodes],
             last_leader: (None, Time::ZERO),
             leaderless_at: Time::ZERO,
@@ -236,18 +236,18 @@ impl Availability {
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::Sample { has_backlog } => self.check_cluster(event, has_backlog)?,
-            Kind::Starts(id) => {
+            Kind::MemberStarting(id) => {
                 self.members[usize::from(id.0)].disk_retry_at = None;
                 self.disturb(id, event.now);
             }
-            Kind::Pauses(id) => {
+            Kind::MemberPausing(id) => {
                 self.members[usize::from(id.0)].paused_at = event.now;
                 if self.tolerance.pause == Nanos::ZERO {
                     self.observe_halt(event, id);
                 }
             }
             Kind::Slowed(id) if self.tolerance.pause == Nanos::ZERO => self.disturb(id, event.now),
-            Kind::Stops(id) => {
+            Kind::MemberExiting(id) => {
                 self.observe_halt(event, id);
                 self.on_stop(id, event.now);
             }
@@ -275,8 +275,8 @@ impl Availability {
                     }
                 }
             }
-            Kind::BulkMoved(id) => self.on_bulk_transfer(id, event.now),
-            Kind::Requested { id, connection, request } => self.on_request(event, id, connection, request),
+            Kind::BulkChunkTransferred(id) => self.on_bulk_transfer(id, event.now),
+            Kind::RequestReceived { id, connection, request } => self.on_request(event, id, connection, request),
             Kind::Replied { id, connection, response } => self.check_response(event, id, connection, response)?,
             Kind::ConnectionClosed { id, connection } => self.on_close(id, connection),
             _ => {}
@@ -287,7 +287,7 @@ impl Availability {
     /// Marks the link as disturbed until the given time.
     #[inline]
     fn disturb_link(&mut self, from: NodeId, to: NodeId, until: Time) {
-        let position = usize::from(from.0) * self.nodes + usize::from(to.0);
+        let position = usize::from(from.0) * self.member_count + usize::from(to.0);
         self.disturbed_until[position] = self.disturbed_until[position].max(until);
     }
 
@@ -313,7 +313,7 @@ impl Availability {
         match node_event {
             NodeEvent::SnapshotBegun { .. } => *is_taking_snapshot = true,
             NodeEvent::SnapshotTaken { .. } | NodeEvent::Receiving { .. } => *is_taking_snapshot = false,
-            NodeEvent::HandingOver { .. } => (0..self.nodes as u8).for_each(|id| self.disturb(NodeId(id), now)),
+            NodeEvent::HandingOver { .. } => (0..self.member_count as u8).for_each(|id| self.disturb(NodeId(id), now)),
             NodeEvent::Opened { loss, .. } => self.may_fill_window |= loss,
             NodeEvent::Admin { request, .. } => {
                 self.may_fill_window |= matches!(**request, Admin::ChangeMembers { .. })
@@ -365,7 +365,7 @@ impl Availability {
                 activity.unapplied = Some((committed, now + node.timeout().times(FAR_BEHIND_TIMEOUTS)));
             }
             let is_overdue = activity.unapplied.is_some_and(|(_, due)| now > due);
-            activity.is_far_behind = is_overdue && member.leading.is_none() && !member.paused;
+            activity.is_far_behind = is_overdue && member.led_view.is_none() && !member.paused;
         }
     }
 
@@ -419,11 +419,11 @@ impl Availability {
 
     /// When the latest disturbance of the member itself has ended, or will end.
     pub fn undisturbed_since(&self, id: NodeId) -> Time {
-        self.disturbed_until[usize::from(id.0) * (self.nodes + 1)]
+        self.disturbed_until[usize::from(id.0) * (self.member_count + 1)]
     }
 
     fn is_undisturbed(&self, from: NodeId, to: NodeId, since: Time) -> bool {
-        self.disturbed_until[usize::from(from.0) * self.nodes + usize::from(to.0)] <= since
+        self.disturbed_until[usize::from(from.0) * self.member_count + usize::from(to.0)] <= since
     }
 
     // ---- Disturbances.
@@ -462,8 +462,8 @@ impl Availability {
     /// is raised.
     #[inline]
     fn observe_feature_level(&mut self, event: &Event<'_>, id: NodeId, message: &PeerMessage) {
-        let level = event.member(id).level;
-        let is_rejected = matches!(message, PeerMessage::Refused { why: LinkRejection::Version, .. });
+        let level = event.member(id).max_feature_level;
+        let is_rejected = matches!(message, PeerMessage::Refused { reason: LinkRejection::Version, .. });
         if level < SYNTHETIC_FEATURE_LEVEL && (is_rejected || message.feature_level() > level) {
             self.disturb(id, event.now);
         }
@@ -494,7 +494,7 @@ impl Availability {
     /// necessary because the periodic check misses a leader that is halted within milliseconds of its election, and a
     /// large cluster can lose many leaders that way and still have a healthy set.
     fn observe_halt(&mut self, event: &Event<'_>, id: NodeId) {
-        if event.member(id).leading.is_some() {
+        if event.member(id).led_view.is_some() {
             self.last_leader.1 = event.now;
         }
     }
@@ -507,7 +507,7 @@ impl Availability {
     }
 
     /// When a leader was last seen with a phase 2 quorum of followers.
-    pub fn led_at(&self) -> Time {
+    pub fn last_quorum_leader_at(&self) -> Time {
         self.last_leader.1
     }
 
@@ -515,7 +515,8 @@ impl Availability {
     /// removes the member with the most disturbed links until none is left.
     pub fn undisturbed_set(&self, since: Time) -> NodeSet {
         let is_undisturbed = |from: NodeId, to: NodeId| self.is_undisturbed(from, to, since);
-        let mut healthy: NodeSet = (0..self.nodes as u8).map(NodeId).filter(|id| is_undisturbed(*id, *id)).collect();
+        let mut healthy: NodeSet =
+            (0..self.member_count as u8).map(NodeId).filter(|id| is_undisturbed(*id, *id)).collect();
         loop {
             let disturbances = |id: &NodeId| {
                 healthy.iter().filter(|other| !is_undisturbed(*id, *other) || !is_undisturbed(*other, *id)).count()
@@ -628,7 +629,7 @@ impl Availability {
     fn check_cluster(&mut self, event: &Event<'_>, has_backlog: bool) -> Verdict {
         let now = event.now;
         self.next_check_at = now + Nanos(event.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
-        let mut running = Vec::with_capacity(self.nodes);
+        let mut running = Vec::with_capacity(self.member_count);
         for member in event.members() {
             let paused_for = now.since(self.members[usize::from(member.id.0)].paused_at);
             let is_halted = member.paused && paused_for > self.tolerance.pause;
@@ -637,7 +638,7 @@ impl Availability {
             let is_bootstrapped =
                 |status: &Status| status.view > View::ZERO && status.role != ReportedRole::Bootstrapping;
             let is_complete =
-                |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
+                |status: &Status| !status.log_incomplete && status.unreadable_entries == 0 && !has_lost_state(status);
             let is_healthy = status.as_ref().is_some_and(|status| is_bootstrapped(status) && is_complete(status))
                 && !member.is_impaired
                 && event.scenario.disk.latency.0 + member.disk_delay <= self.tolerance.sync
@@ -674,12 +675,13 @@ impl Availability {
         if healthy.is_empty() {
             return Ok(());
         }
-        event.count(Oracle::Availability);
+        event.count_check(Oracle::Availability);
         let (leader, last_seen_at) = self.last_leader;
         if now.since(last_seen_at) > bound {
             let state: Vec<(NodeId, &str, View)> =
                 running.iter().map(|status| (status.node, status.role.name(), status.view)).collect();
-            let text = format!("{healthy} was healthy, but nobody has led for {bound}: {}", cited(&state));
+            let text =
+                format!("{healthy} was healthy, but nobody has led for {bound}: {}", format_for_violation(&state));
             return event.violation(Oracle::Availability, text);
         }
         // Healthy members need not follow an unhealthy leader, so their bound is measured from the last time at which a
@@ -712,11 +714,11 @@ impl Availability {
         let bulk_wait_max = cluster.client_deadline + self.tolerance.step.times(BULK_WAIT_STEPS);
         let may_stay_overloaded = self.commits_one_by_one(event.scenario);
         let has_healthy_set = !self.healthy_set(now - failover).is_empty();
-        for position in 0..self.nodes {
+        for position in 0..self.member_count {
             self.restart_suspended_waits(event, position, now);
             let id = NodeId(position as u8);
             let activity = &mut self.members[position];
-            if event.member(id).leading.is_some() {
+            if event.member(id).led_view.is_some() {
                 activity.last_led_at = now;
             }
             let own_timeout = event.cluster.node(id).map_or(Nanos::ZERO, Node::timeout);
@@ -736,14 +738,20 @@ impl Availability {
             // A member outside the healthy set may have slower links, and then waits longer.
             let own_bound = self.response_bound(event, activity.timeout.max(self.tolerance.step));
             let text = if now.since(since(oldest).max(activity.last_led_at)) > own_bound {
-                format!("{id} does not lead, but has not answered a request for {own_bound}: {}", cited(&oldest))
+                format!(
+                    "{id} does not lead, but has not answered a request for {own_bound}: {}",
+                    format_for_violation(&oldest)
+                )
             } else if healthy.contains(id) && now.since(self.leaderless_at) > timeout {
-                format!("{healthy} was healthy, but {id} has not answered a request for {timeout}: {}", cited(&oldest))
+                format!(
+                    "{healthy} was healthy, but {id} has not answered a request for {timeout}: {}",
+                    format_for_violation(&oldest)
+                )
             } else if has_healthy_set && has_waited_longer_than(failover.max(own_bound)) {
                 format!(
                     "{id} cannot serve, but others can, and it has not answered a request for \
                      {failover}: {}",
-                    cited(&oldest)
+                    format_for_violation(&oldest)
                 )
             } else {
                 continue;
@@ -878,7 +886,7 @@ impl Availability {
 
 /// Whether a message that is sent now and arrives at `arrives_at` is timely.
 pub fn is_timely(event: &Event<'_>, arrives_at: Time) -> bool {
-    arrives_at <= event.now + Nanos(event.timeouts(1).0 / TIMELY_DIVISOR)
+    arrives_at <= event.now + Nanos(event.election_timeouts(1).0 / TIMELY_DIVISOR)
 }
 
 /// Whether a member is waiting for a snapshot to replace the state that it has lost.
@@ -889,7 +897,7 @@ pub fn has_lost_state(status: &Status) -> bool {
 /// Whether the log has reached its maximum length, in entries or in bytes.
 pub fn is_log_full(node: &Node<AnyService>) -> bool {
     let report = node.report();
-    [report.kept, report.kept_bytes].iter().any(|log| log.used >= log.limit)
+    [report.log_entries, report.log_bytes].iter().any(|log| log.used >= log.limit)
 }
 
 /// Whether a request only renews or closes a session, or renews leases.

@@ -1,7 +1,7 @@
 //! Tests that each availability rule fires.
 
 use super::*;
-use crate::oracles::{fixture::Fixture, view::OPERATOR};
+use crate::oracles::{fixture::Fixture, view::OPERATOR_CONNECTION};
 use iosdb_core::{Caller, Index, SessionId};
 
 const LEADER: NodeId = NodeId(0);
@@ -12,11 +12,11 @@ const REQUEST: ClientRequest = ClientRequest {
     body: Body::KeepAlive { session: SessionId { index: Index(1), position: 0 } },
 };
 
-type Provocation = fn(&mut Availability, &Event<'_>) -> Verdict;
+type TestSteps = fn(&mut Availability, &Event<'_>) -> Verdict;
 
 /// Runs `provoke` on a cluster of three members at the time of ten seconds, and returns the text of the violation, if
 /// any. The members in `disturbed` have just been disturbed.
-fn violation_text(disturbed: &[u8], provoke: Provocation) -> Option<String> {
+fn violation_text(disturbed: &[u8], provoke: TestSteps) -> Option<String> {
     let mut fixture = Fixture::new("");
     fixture.now = Time::ZERO + Nanos::secs(10);
     let mut oracle = Availability::new(&fixture.scenario);
@@ -27,7 +27,7 @@ fn violation_text(disturbed: &[u8], provoke: Provocation) -> Option<String> {
 }
 
 /// Checks a cluster in which only the first `count` members run, and follow `LEADER`.
-fn follow(oracle: &mut Availability, event: &Event<'_>, count: usize) -> Verdict {
+fn check_with_followers(oracle: &mut Availability, event: &Event<'_>, count: usize) -> Verdict {
     let follower = |status: Status| {
         let role = if status.node == LEADER { ReportedRole::Leader } else { ReportedRole::Follower };
         Status { role, leader: Some(LEADER), ..status }
@@ -37,29 +37,29 @@ fn follow(oracle: &mut Availability, event: &Event<'_>, count: usize) -> Verdict
 }
 
 fn never_respond(oracle: &mut Availability, event: &Event<'_>, id: NodeId) -> Verdict {
-    oracle.on_request(&Event { now: Time::ZERO, ..*event }, id, OPERATOR, &REQUEST);
+    oracle.on_request(&Event { now: Time::ZERO, ..*event }, id, OPERATOR_CONNECTION, &REQUEST);
     oracle.check_pending_requests(event, event.now)
 }
 
 fn keep_rejecting(oracle: &mut Availability, event: &Event<'_>) -> Verdict {
-    follow(oracle, event, 3)?;
+    check_with_followers(oracle, event, 3)?;
     let id = LEADER;
-    let connection = OPERATOR;
+    let connection = OPERATOR_CONNECTION;
     let response = &ClientResponse::Rejected { request: RequestKey::Tag(9), rejection: Rejection::NotReady };
     (0..100).map(|tenths| Time::ZERO + Nanos::millis(100 * tenths)).try_for_each(|now| {
-        oracle.observe(&Event { now, kind: Kind::Requested { id, connection, request: &REQUEST }, ..*event })?;
+        oracle.observe(&Event { now, kind: Kind::RequestReceived { id, connection, request: &REQUEST }, ..*event })?;
         oracle.observe(&Event { now, kind: Kind::Replied { id, connection, response }, ..*event })
     })
 }
 
 #[test]
 fn healthy_set_must_elect_a_leader_and_respond() {
-    let rules: [(&str, Provocation); 4] = [
-        ("nobody has led", |oracle, event| follow(oracle, event, 0)),
-        ("has not followed its leader", |oracle, event| follow(oracle, event, 2)),
+    let rules: [(&str, TestSteps); 4] = [
+        ("nobody has led", |oracle, event| check_with_followers(oracle, event, 0)),
+        ("has not followed its leader", |oracle, event| check_with_followers(oracle, event, 2)),
         ("but n0 has refused every Command", keep_rejecting),
         ("healthy, but n0 has not answered", |oracle, event| {
-            follow(oracle, event, 3)?;
+            check_with_followers(oracle, event, 3)?;
             never_respond(oracle, event, LEADER)
         }),
     ];
@@ -91,6 +91,9 @@ fn slow_members_get_more_time_but_must_still_elect_a_leader() {
         for id in (0..3).map(NodeId) {
             oracle.observe(&fixture.event(Kind::DiskSubmitted { id, latency: Nanos::secs(5) })).unwrap();
         }
-        assert_eq!(follow(&mut oracle, &fixture.event(Kind::Sample { has_backlog: false }), 0).is_err(), is_violated);
+        assert_eq!(
+            check_with_followers(&mut oracle, &fixture.event(Kind::Sample { has_backlog: false }), 0).is_err(),
+            is_violated
+        );
     }
 }

@@ -60,7 +60,7 @@ impl Epochs {
     }
 
     /// If this batch is a change: the epoch that the change would begin.
-    pub fn begun_by(&self, digest: Digest) -> Option<Epoch> {
+    pub fn epoch_begun_by(&self, digest: Digest) -> Option<Epoch> {
         self.requested.get(&digest).map(|(change, _)| change.epoch)
     }
 

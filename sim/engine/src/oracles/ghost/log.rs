@@ -117,7 +117,7 @@ impl Log {
     }
 
     /// Whether `node` holds a durable acceptance of this batch in this view.
-    pub fn accepted_by(&self, node: NodeId, view: View, index: Index, digest: Digest) -> bool {
+    pub fn has_accepted_in_view(&self, node: NodeId, view: View, index: Index, digest: Digest) -> bool {
         self.slot(index).is_some_and(|slot| {
             slot.proposals
                 .iter()
@@ -126,14 +126,14 @@ impl Log {
     }
 
     /// Whether `node` holds a durable acceptance of this batch in any view.
-    pub fn holds(&self, node: NodeId, index: Index, digest: Digest) -> bool {
+    pub fn holds_batch(&self, node: NodeId, index: Index, digest: Digest) -> bool {
         self.slot(index).is_some_and(|slot| {
             slot.proposals.iter().any(|proposal| proposal.digest == digest && proposal.is_held_by(node))
         })
     }
 
     /// Among the durable acceptances of `node` at `index` in views below `below`, the one with the highest view.
-    pub fn accepted(&self, node: NodeId, index: Index, below: View) -> Option<(View, Digest)> {
+    pub fn highest_acceptance(&self, node: NodeId, index: Index, below: View) -> Option<(View, Digest)> {
         let acceptances =
             self.slot(index)?.proposals.iter().filter(|proposal| proposal.view < below && proposal.is_held_by(node));
         acceptances.map(|proposal| (proposal.view, proposal.digest)).max()
@@ -146,7 +146,7 @@ impl Log {
     }
 
     /// The first index that this cluster decides itself: the one after the restored state, if any.
-    pub fn first(&self) -> Index {
+    pub fn first_index(&self) -> Index {
         self.base.next()
     }
 
@@ -186,7 +186,7 @@ impl Log {
         let conflicts = slot.proposals.iter().filter(|proposal| proposal.view < view && proposal.digest != digest);
         for Proposal { view: below, digest: conflicting, accepted, .. } in conflicts.copied() {
             let acceptors = accepted.union(may_accept_in(below));
-            if quorums.phase2(acceptors) {
+            if quorums.is_phase2_quorum(acceptors) {
                 return Err((
                     Oracle::Agreement,
                     format!(
@@ -220,7 +220,7 @@ impl Log {
         proposal.forgotten.remove(node);
         proposal.accepted.insert(node);
         let accepted = proposal.accepted;
-        if self.epochs.range_of(view.epoch())?.quorums.phase2(accepted) {
+        if self.epochs.range_of(view.epoch())?.quorums.is_phase2_quorum(accepted) {
             self.choose(view, index, digest)?;
         }
         Ok(true)
@@ -232,7 +232,7 @@ impl Log {
         for (slot, index) in self.slots.iter_mut().zip(self.base.0 + 1..) {
             let index = Index(index);
             for proposal in slot.proposals.iter_mut().filter(|proposal| proposal.is_held_by(node)) {
-                if !before.accepted_by(node, proposal.view, index, proposal.digest) {
+                if !before.has_accepted_in_view(node, proposal.view, index, proposal.digest) {
                     proposal.forgotten.insert(node);
                 }
             }
@@ -240,7 +240,7 @@ impl Log {
     }
 
     /// Records that `node` has lost every acceptance. Chosen batches stay chosen.
-    pub fn forget_all(&mut self, node: NodeId) {
+    pub fn forget_all_acceptances(&mut self, node: NodeId) {
         for proposal in self.slots.iter_mut().flat_map(|slot| &mut slot.proposals) {
             if proposal.accepted.contains(node) {
                 proposal.forgotten.insert(node);

@@ -18,9 +18,9 @@ pub(super) struct Losses {
     incomplete: BTreeMap<NodeId, Index>,
     /// For each member, the highest index that may be lost, as found at its latest start. Its entries above that index
     /// are checked at that start.
-    pub(super) bounds: BTreeMap<NodeId, Index>,
+    pub(super) lost_through: BTreeMap<NodeId, Index>,
     /// Members whose snapshot was unreadable, and the last index that the snapshot covered.
-    stateless: BTreeMap<NodeId, Index>,
+    lost_snapshots: BTreeMap<NodeId, Index>,
 }
 
 impl Losses {
@@ -33,12 +33,12 @@ impl Ghost {
     /// Records the start of a member. `loss` is true if the member reports that it has lost records and cannot tell
     /// which.
     pub(super) fn on_start(&mut self, node: NodeId, loss: bool) {
-        self.losses.stateless.remove(&node);
+        self.losses.lost_snapshots.remove(&node);
         self.losses.incomplete.remove(&node);
         if loss {
-            let bound = self.losses.bounds.get(&node).copied().unwrap_or(Index::MAX);
-            let mut descending = (self.log.first().0..=self.log.last().min(bound).0).rev().map(Index);
-            let last = descending.find(|index| self.log.accepted(node, *index, VIEW_MAX).is_some());
+            let bound = self.losses.lost_through.get(&node).copied().unwrap_or(Index::MAX);
+            let mut descending = (self.log.first_index().0..=self.log.last().min(bound).0).rev().map(Index);
+            let last = descending.find(|index| self.log.highest_acceptance(node, *index, VIEW_MAX).is_some());
             self.losses.incomplete.insert(node, last.unwrap_or(Index::ZERO));
         }
     }
@@ -47,7 +47,7 @@ impl Ghost {
     /// when a peer requests the snapshot.
     pub(super) fn on_snapshot_lost(&mut self, node: NodeId, index: Index) -> Result<(), PropertyViolation> {
         if self.member(node).volatile.applied < index {
-            self.losses.stateless.insert(node, index);
+            self.losses.lost_snapshots.insert(node, index);
         }
         Ok(())
     }
@@ -90,7 +90,7 @@ impl Ghost {
         action: &str,
     ) -> Result<(), PropertyViolation> {
         let applied = self.member(node).volatile.applied;
-        match self.losses.stateless.get(&node) {
+        match self.losses.lost_snapshots.get(&node) {
             Some(lost_up_to) if applied < *lost_up_to => {
                 Err((oracle, format!("{node} {action} after {applied}; it has lost its state up to {lost_up_to}")))
             }

@@ -18,7 +18,7 @@ pub struct MemberModel {
     pub promised: View,
     /// The highest promise that was ever durable. A lying disk may have lost it, but the candidate that received the
     /// promise still relies on it.
-    pub promised_ever: View,
+    pub highest_promise_ever: View,
     /// The highest durable promise for a view that the member itself owns.
     pub own_view_promised: View,
     /// The highest durable incarnation.
@@ -32,7 +32,7 @@ pub struct MemberModel {
     /// The highest index of a durable acceptance.
     pub accepted: Index,
     /// The id of the data directory that the member has announced.
-    pub nonce: Option<DataDirectoryId>,
+    pub directory_id: Option<DataDirectoryId>,
     /// Whether this data directory was added to a running cluster. Such a directory votes only once a configuration
     /// change makes it a voter.
     pub has_joined: bool,
@@ -51,19 +51,19 @@ pub struct MemberModel {
     inherited_request_number: Option<u64>,
     /// The values that this member has used in place of an incarnation in its requests as a learner, each with whether
     /// it was used with the current data directory.
-    aliases: BTreeMap<Incarnation, bool>,
+    incarnation_aliases: BTreeMap<Incarnation, bool>,
     /// The last index covered by the cluster's initial state.
     base: Index,
     /// For each index above the base: the batch durably recorded as committed, and the event at which the record became
     /// durable.
     committed: Vec<Option<(Digest, u64)>>,
     /// The state of the current incarnation.
-    pub volatile: Volatile,
+    pub volatile: VolatileState,
 }
 
 /// The state of one incarnation. It is reset at each start.
 #[derive(Clone, Debug, Default)]
-pub struct Volatile {
+pub struct VolatileState {
     /// How often the member has started; zero before its first start.
     pub start_count: u64,
     /// The promise held in memory.
@@ -103,7 +103,7 @@ pub struct Volatile {
 pub struct PendingRead {
     pub mode: ReadMode,
     /// The event at which the read arrived.
-    pub at: u64,
+    pub arrival_event: u64,
     /// The highest index that any member had executed.
     pub executed: Index,
     /// The epoch of the member that received the read.
@@ -112,7 +112,7 @@ pub struct PendingRead {
     pub accepted: Index,
 }
 
-impl Volatile {
+impl VolatileState {
     /// The first event at which the member promised `view` or a higher view.
     pub fn promised_at(&self, view: View) -> u64 {
         let later = self.promises.iter().find(|(promised, _)| *promised >= view).or(self.promises.last());
@@ -121,7 +121,7 @@ impl Volatile {
 
     /// Records the arrival of a read.
     pub fn add_read(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
-        self.reads.insert((connection, tag, read.at), read);
+        self.reads.insert((connection, tag, read.arrival_event), read);
     }
 
     /// Records the rejection of a read. If the client has retried the read, the latest copy is removed, because an
@@ -130,7 +130,7 @@ impl Volatile {
     pub fn reject_read(&mut self, connection: ConnectionId, tag: u64) {
         let copies = self.pending_reads(connection, tag);
         if let Some(last) = copies.last().filter(|last| copies.iter().all(|read| read.mode == last.mode)) {
-            self.reads.remove(&(connection, tag, last.at));
+            self.reads.remove(&(connection, tag, last.arrival_event));
         }
     }
 
@@ -142,7 +142,7 @@ impl Volatile {
 
     /// Removes a read that has been served.
     pub fn complete_read(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
-        self.reads.remove(&(connection, tag, read.at));
+        self.reads.remove(&(connection, tag, read.arrival_event));
     }
 }
 
@@ -166,24 +166,24 @@ impl MemberModel {
         Self {
             node,
             promised: View::ZERO,
-            promised_ever: View::ZERO,
+            highest_promise_ever: View::ZERO,
             own_view_promised: View::ZERO,
             incarnation: Incarnation::default(),
             is_bootstrapped: false,
             snapshot: Index::ZERO,
             recorded_commit_index: Index::ZERO,
             accepted: Index::ZERO,
-            nonce: None,
+            directory_id: None,
             has_joined: false,
             promise_sent: View::ZERO,
             high_water_sent: BTreeMap::new(),
             heartbeat_acks: BTreeMap::new(),
             request_number: 0,
             inherited_request_number: None,
-            aliases: BTreeMap::new(),
+            incarnation_aliases: BTreeMap::new(),
             base: Index::ZERO,
             committed: Vec::new(),
-            volatile: Volatile::default(),
+            volatile: VolatileState::default(),
         }
     }
 
@@ -196,18 +196,19 @@ impl MemberModel {
     /// The model after the member's data directory is replaced by an empty one. Messages that the member sent while it
     /// had the old directory still count.
     pub fn with_new_disk(&self) -> Self {
-        let Self { node, promised_ever, base, ref high_water_sent, ref heartbeat_acks, .. } = *self;
+        let Self { node, highest_promise_ever: promised_ever, base, ref high_water_sent, ref heartbeat_acks, .. } =
+            *self;
         let high_water_sent = high_water_sent.clone();
         let heartbeat_acks = heartbeat_acks.clone();
         let inherited_request_number = self.inherited_request_number.max(Some(self.request_number));
         Self {
-            promised_ever,
+            highest_promise_ever: promised_ever,
             base,
             has_joined: true,
             high_water_sent,
             heartbeat_acks,
             inherited_request_number,
-            aliases: self.aliases.keys().map(|alias| (*alias, false)).collect(),
+            incarnation_aliases: self.incarnation_aliases.keys().map(|alias| (*alias, false)).collect(),
             ..Self::new(node)
         }
     }
@@ -223,7 +224,7 @@ impl MemberModel {
         (incarnation, number): (Incarnation, u64),
     ) -> Result<(), PropertyViolation> {
         if incarnation.0 > u64::from(u32::MAX) {
-            let is_own = *self.aliases.entry(incarnation).or_insert(true);
+            let is_own = *self.incarnation_aliases.entry(incarnation).or_insert(true);
             if is_own {
                 return Ok(());
             }
@@ -246,7 +247,7 @@ impl MemberModel {
     /// Records that an identity record became durable.
     pub fn record_identity(&mut self, promised: View, incarnation: Incarnation) {
         self.promised = self.promised.max(promised);
-        self.promised_ever = self.promised_ever.max(promised);
+        self.highest_promise_ever = self.highest_promise_ever.max(promised);
         if promised.node == self.node {
             self.own_view_promised = self.own_view_promised.max(promised);
         }
@@ -277,11 +278,11 @@ impl MemberModel {
 
     /// The batch that the member has durably recorded as committed.
     pub fn committed(&self, index: Index) -> Option<Digest> {
-        self.committed_by(index, u64::MAX)
+        self.committed_as_of(index, u64::MAX)
     }
 
     /// The batch that the member had durably recorded as committed at the time of `event`.
-    pub fn committed_by(&self, index: Index, event: u64) -> Option<Digest> {
+    pub fn committed_as_of(&self, index: Index, event: u64) -> Option<Digest> {
         let slot = usize::try_from(index.0.checked_sub(self.base.0 + 1)?).ok()?;
         let (digest, since) = (*self.committed.get(slot)?)?;
         (since <= event).then_some(digest)
@@ -291,11 +292,11 @@ impl MemberModel {
     pub fn open(&mut self, promised: View, incarnation: Incarnation, event: u64) -> Result<(), PropertyViolation> {
         let node = self.node;
         let start_count = self.volatile.start_count + 1;
-        self.volatile = Volatile {
+        self.volatile = VolatileState {
             start_count,
             promised: Some(promised),
             promises: vec![(promised, event)],
-            ..Volatile::default()
+            ..VolatileState::default()
         };
         if promised < self.promised {
             let durable = self.promised;

@@ -2,7 +2,7 @@
 
 use super::{
     Ghost, PropertyViolation,
-    member::{DurableEntry, PendingRead, ReportedEntry, Volatile, describe},
+    member::{DurableEntry, PendingRead, ReportedEntry, VolatileState, describe},
 };
 use crate::oracle::Oracle;
 use iosdb_core::{
@@ -76,7 +76,7 @@ impl Ghost {
                 self.check_promise_durable(node, *view, "Heartbeat")?;
                 self.check_commit_index(node, "Heartbeat", *commit_index)
             }
-            PeerMessage::Entries { leading, entries, .. } => {
+            PeerMessage::Entries { leader_state: leading, entries, .. } => {
                 entries
                     .iter()
                     .try_for_each(|(index, batch)| self.check_chosen(node, "sends", *index, batch.digest()))?;
@@ -92,7 +92,7 @@ impl Ghost {
                 }
                 self.check_heartbeat_ack(node, *view, checkpoint.as_deref().copied())
             }
-            PeerMessage::HighWater { high, commit_index, view, .. } => {
+            PeerMessage::HighWater { highest_index: high, commit_index, view, .. } => {
                 self.check_high_water(node, (to, view.epoch()), *high, *commit_index)
             }
             PeerMessage::ReadIndex { nonce, index: Some(index), .. } => self.check_read_index(node, to, *nonce, *index),
@@ -224,11 +224,11 @@ impl Ghost {
         if hello.bootstrapped.is_some() && !self.member(node).is_bootstrapped {
             return Err((Oracle::Promise, format!("{node} announces a bootstrap that is not durable")));
         }
-        let nonce = *self.member(node).nonce.get_or_insert(hello.nonce);
-        if nonce != hello.nonce {
+        let known_id = *self.member(node).directory_id.get_or_insert(hello.directory_id);
+        if known_id != hello.directory_id {
             return Err((
                 Oracle::Leadership,
-                format!("{node} reports disk {}, but earlier reported {nonce}", hello.nonce),
+                format!("{node} reports disk {}, but earlier reported {known_id}", hello.directory_id),
             ));
         }
         Ok(())
@@ -286,11 +286,11 @@ impl Ghost {
     ) -> Result<(), PropertyViolation> {
         let mut reported = reported.peekable();
         let end = scope.to.min(self.log.last().next());
-        for index in (scope.from.max(self.log.first()).0..end.0).map(Index) {
+        for index in (scope.from.max(self.log.first_index()).0..end.0).map(Index) {
             while reported.next_if(|entry| entry.index < index).is_some() {}
             let entry = reported.next_if(|entry| entry.index == index);
-            let accepted = self.log.accepted(node, index, scope.below_view);
-            let committed = self.members[usize::from(node.0)].committed_by(index, scope.until_event);
+            let accepted = self.log.highest_acceptance(node, index, scope.below_view);
+            let committed = self.members[usize::from(node.0)].committed_as_of(index, scope.until_event);
             let durable = DurableEntry { accepted, committed };
             if !durable.agrees_with(entry, index <= scope.lost_through) {
                 let reported = describe(entry);
@@ -325,7 +325,7 @@ impl Ghost {
     fn check_last_index(&mut self, node: NodeId, high: Index) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Read);
         let mut above = (high.next().0..self.log.last().next().0).map(Index);
-        match above.find(|index| self.log.accepted(node, *index, VIEW_MAX).is_some()) {
+        match above.find(|index| self.log.highest_acceptance(node, *index, VIEW_MAX).is_some()) {
             None => Ok(()),
             Some(index) => {
                 Err((Oracle::Read, format!("{node} says that its log ends at {high}; it has accepted {index} durably")))
@@ -469,10 +469,11 @@ impl Ghost {
             }
             let has_reported = |id: &NodeId| {
                 let sent_at = self.members[usize::from(id.0)].high_water_sent.get(&(node, epoch));
-                *id == node && !self.losses.is_incomplete(node) || sent_at.is_some_and(|sent_at| *sent_at > read.at)
+                *id == node && !self.losses.is_incomplete(node)
+                    || sent_at.is_some_and(|sent_at| *sent_at > read.arrival_event)
             };
             reported = self.machines.iter().filter(has_reported).collect();
-            if epoch_range.quorums.phase1(reported) {
+            if epoch_range.quorums.is_phase1_quorum(reported) {
                 return Ok(());
             }
         }
@@ -487,16 +488,19 @@ impl Ghost {
         let Some(view) = self.members[usize::from(node.0)].volatile.last_led_view else {
             return Err((Oracle::Read, format!("{node} answers a read without ever having led")));
         };
-        let Volatile { lease_used_at, reads_confirmed_before, .. } = &self.members[usize::from(node.0)].volatile;
-        if lease_used_at.is_some_and(|used_at| used_at >= read.at) || read.at < *reads_confirmed_before {
+        let VolatileState { lease_used_at, reads_confirmed_before, .. } = &self.members[usize::from(node.0)].volatile;
+        if lease_used_at.is_some_and(|used_at| used_at >= read.arrival_event)
+            || read.arrival_event < *reads_confirmed_before
+        {
             return Ok(());
         }
         let follows = |id: &NodeId| {
             let last = self.members[usize::from(id.0)].heartbeat_acks.get(&node);
-            *id == node || last.is_some_and(|(acked_view, acked_at)| *acked_view == view && *acked_at > read.at)
+            *id == node
+                || last.is_some_and(|(acked_view, acked_at)| *acked_view == view && *acked_at > read.arrival_event)
         };
         let followers: NodeSet = self.machines.iter().filter(follows).collect();
-        if self.log.epochs().range_of(view.epoch())?.quorums.phase2(followers) {
+        if self.log.epochs().range_of(view.epoch())?.quorums.is_phase2_quorum(followers) {
             return Ok(());
         }
         let text =
@@ -520,7 +524,7 @@ impl Ghost {
         Ok(acks
             .iter()
             .map(|(_, ack_event)| *ack_event)
-            .filter(|ack_event| quorums.phase2(acked_since(*ack_event)))
+            .filter(|ack_event| quorums.is_phase2_quorum(acked_since(*ack_event)))
             .max())
     }
 
@@ -588,7 +592,7 @@ impl Ghost {
     /// member.
     fn check_read_index_read(&self, node: NodeId, read: PendingRead) -> Result<(), PropertyViolation> {
         self.check_read_is_current(node, read)?;
-        if read.at < self.members[usize::from(node.0)].volatile.read_index_covers_before {
+        if read.arrival_event < self.members[usize::from(node.0)].volatile.read_index_covers_before {
             return Ok(());
         }
         Err((Oracle::Read, format!("{node} answers a read that no leader has confirmed since it arrived")))

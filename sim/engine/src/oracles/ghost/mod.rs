@@ -28,7 +28,7 @@ mod time;
 #[cfg(test)]
 mod tests;
 
-use conduct::Conduct;
+use conduct::ProcessChecks;
 use credit::Credits;
 use epochs::Epochs;
 use log::Log;
@@ -36,7 +36,7 @@ pub use log::Outcome;
 use loss::Losses;
 use member::{MemberModel, PendingRead, ReportedEntry};
 use messages::{ReportScope, VIEW_MAX};
-use refinement::{Checked, Mapping};
+use refinement::{CheckResult, RefinementMapping};
 use time::Timestamps;
 
 use crate::{
@@ -56,7 +56,7 @@ type PropertyViolation = (Oracle, String);
 
 /// A request that took effect.
 #[derive(Clone, Copy, Debug)]
-struct Effect {
+struct RequestEffect {
     index: Index,
     position: u32,
     /// The revision in the replies; `None` until the client gets its first reply.
@@ -92,7 +92,7 @@ pub struct Ghost {
     log: Log,
     members: Vec<MemberModel>,
     /// For each machine, the checks of its latest process.
-    conduct: Vec<Option<Conduct>>,
+    conduct: Vec<Option<ProcessChecks>>,
     /// The saved states to which members' disks might roll back. A disk rolls back if it loses writes that it reported
     /// as synced, or is replaced by an old copy.
     rollback_points: Vec<(MemberModel, Log)>,
@@ -101,7 +101,7 @@ pub struct Ghost {
     rejected_members: NodeSet,
     /// For each view that had a leader: the incarnation of that leader.
     leader_incarnations: BTreeMap<View, u64>,
-    effects: BTreeMap<(SessionId, Sequence), Effect>,
+    effects: BTreeMap<(SessionId, Sequence), RequestEffect>,
     /// For each session whose client was told that it is closed: the index of a batch that closes it.
     closed_sessions: BTreeMap<SessionId, Index>,
     /// For each index: the metadata of the first durable snapshot at that index, in each encoding.
@@ -120,7 +120,7 @@ pub struct Ghost {
     /// The number of observed events. It serves as a logical clock that orders events.
     event_count: u64,
     /// Maps events to actions of the proved model. Present if the oracle `refinement` is on.
-    mapping: Option<Box<Mapping>>,
+    refinement: Option<Box<RefinementMapping>>,
     checks_only_refinement: bool,
     checks: Checks,
     violation: Option<Violation>,
@@ -153,7 +153,7 @@ impl Ghost {
             losses: Losses::default(),
             credits: Credits::default(),
             event_count: 0,
-            mapping: None,
+            refinement: None,
             checks_only_refinement: false,
             checks: Checks::default(),
             violation: None,
@@ -164,12 +164,12 @@ impl Ghost {
     /// Turns the oracle `refinement` on, before the first event. If `is_only_oracle` is set, no other oracle reports a
     /// violation.
     pub fn check_refinement(&mut self, configuration: &Configuration, is_only_oracle: bool) {
-        self.mapping = Some(Box::new(Mapping::new(configuration)));
+        self.refinement = Some(Box::new(RefinementMapping::new(configuration)));
         self.checks_only_refinement = is_only_oracle;
     }
 
     pub fn model_steps(&self) -> StepCounts {
-        self.mapping.as_ref().map(|mapping| mapping.counts()).unwrap_or_default()
+        self.refinement.as_ref().map(|mapping| mapping.counts()).unwrap_or_default()
     }
 
     /// Records that the cluster starts from a backup, and that every member holds it as a durable snapshot.
@@ -177,7 +177,7 @@ impl Ghost {
         self.log.begin(base, Outcome { digest: Batch::noop().digest(), log_time, state_hash });
         self.members.iter_mut().for_each(|member| member.begin(base));
         self.highest_executed = base;
-        if let Some(mapping) = &mut self.mapping {
+        if let Some(mapping) = &mut self.refinement {
             mapping.begin_from_backup(base);
         }
     }
@@ -215,7 +215,7 @@ impl Ghost {
 
     /// Every executed index, with the log time after it.
     pub fn log_times(&self) -> impl Iterator<Item = (Index, Time)> {
-        (self.log.first().0..).map(Index).map_while(|index| Some((index, self.outcome(index)?.log_time)))
+        (self.log.first_index().0..).map(Index).map_while(|index| Some((index, self.outcome(index)?.log_time)))
     }
 
     /// The batch chosen at `index`.
@@ -284,7 +284,7 @@ impl Ghost {
 
     /// Whether `node` holds a durable acceptance of another batch at `index`, in a view below `view`.
     pub fn has_accepted_other_batch(&self, node: NodeId, view: View, index: Index, digest: Digest) -> bool {
-        self.log.accepted(node, index, view).is_some_and(|(_, accepted_digest)| accepted_digest != digest)
+        self.log.highest_acceptance(node, index, view).is_some_and(|(_, accepted_digest)| accepted_digest != digest)
     }
 
     /// Whether `incarnation` is the latest durable incarnation of a member, and the member has made a durable promise.
@@ -312,8 +312,8 @@ impl Ghost {
         if rolls_back {
             self.log.forget(node, &log);
             self.member(node).forget(member);
-            if let Some(mapping) = &mut self.mapping {
-                mapping.end();
+            if let Some(mapping) = &mut self.refinement {
+                mapping.stop_checking();
             }
         }
     }
@@ -323,10 +323,10 @@ impl Ghost {
     pub fn on_disk_replaced(&mut self, node: NodeId) {
         self.rollback_points.retain(|(member, _)| member.node() != node);
         self.rejected_members.remove(node);
-        self.log.forget_all(node);
+        self.log.forget_all_acceptances(node);
         let replacement = self.member(node).with_new_disk();
         *self.member(node) = replacement;
-        if let Some(mapping) = &mut self.mapping {
+        if let Some(mapping) = &mut self.refinement {
             mapping.on_disk_replaced(node);
         }
     }
@@ -334,8 +334,8 @@ impl Ghost {
     /// Called when corrupted bytes of a disk become intact again, so that lost records may reappear. The proved model
     /// has no such step, so the oracle `refinement` stops checking this run.
     pub fn on_disk_made_readable(&mut self) {
-        if let Some(mapping) = &mut self.mapping {
-            mapping.end();
+        if let Some(mapping) = &mut self.refinement {
+            mapping.stop_checking();
         }
     }
 
@@ -347,7 +347,7 @@ impl Ghost {
     /// Records that a member's peers reject it, because it now runs on an old copy of its disk.
     pub fn mark_rejected(&mut self, node: NodeId) {
         self.rejected_members.insert(node);
-        if let Some(mapping) = &mut self.mapping {
+        if let Some(mapping) = &mut self.refinement {
             mapping.on_rejected_copy();
         }
     }
@@ -410,7 +410,7 @@ impl Ghost {
         }
         self.pass_to_refinement(now, node, |mapping| mapping.on_restart(node, recovered));
         self.checks.count(Oracle::Recovery);
-        self.losses.bounds.insert(node, recovered.lost_through);
+        self.losses.lost_through.insert(node, recovered.lost_through);
         let evicted = (recovered.base.next().0..).zip(&recovered.evicted).map(|(index, evicted)| ReportedEntry {
             index: Index(index),
             accepted: Some((evicted.view, evicted.location.digest())),
@@ -448,7 +448,7 @@ impl Ghost {
 
     /// Records the start of a process, at `local_time` on its own clock.
     pub fn on_open(&mut self, local_time: Time, node: NodeId, recovered: &Recovered) {
-        self.conduct[usize::from(node.0)] = Some(Conduct::new(local_time, recovered));
+        self.conduct[usize::from(node.0)] = Some(ProcessChecks::new(local_time, recovered));
     }
 
     /// Records the input of a step that begins at `local_time` on the node's own clock.
@@ -464,7 +464,7 @@ impl Ghost {
     }
 
     pub fn on_change_requested(&mut self, change: &iosdb_core::Change) {
-        if let Some(mapping) = &mut self.mapping {
+        if let Some(mapping) = &mut self.refinement {
             mapping.on_change_requested(change);
         }
         self.log.epochs_mut().on_change_requested(change);
@@ -474,7 +474,7 @@ impl Ghost {
         &mut self,
         now: Time,
         node: NodeId,
-        check: impl FnOnce(&mut Conduct, &Epochs) -> Result<(), PropertyViolation>,
+        check: impl FnOnce(&mut ProcessChecks, &Epochs) -> Result<(), PropertyViolation>,
     ) {
         if !self.rejected_members.contains(node) {
             let conduct = self.conduct[usize::from(node.0)].as_mut().expect("a node opens before its first step");
@@ -512,10 +512,11 @@ impl Ghost {
         };
         let accepted = if self.losses.is_incomplete(node) { Index::ZERO } else { self.member(node).accepted };
         let epoch = self.promised(node).epoch();
-        let read = PendingRead { mode, at: self.event_count, executed: self.highest_executed, epoch, accepted };
+        let read =
+            PendingRead { mode, arrival_event: self.event_count, executed: self.highest_executed, epoch, accepted };
         self.member(node).volatile.add_read(connection, tag, read);
-        if let Some(mapping) = &mut self.mapping {
-            mapping.on_read(read.at);
+        if let Some(mapping) = &mut self.refinement {
+            mapping.on_read(read.arrival_event);
         }
     }
 
@@ -524,7 +525,7 @@ impl Ghost {
         if self.rejected_members.contains(node) {
             return;
         }
-        if let (Some(_), ClientResponse::Read { tag, .. }) = (&self.mapping, response) {
+        if let (Some(_), ClientResponse::Read { tag, .. }) = (&self.refinement, response) {
             let copies = self.member(node).volatile.pending_reads(connection, *tag);
             self.pass_to_refinement(now, node, |mapping| mapping.on_read_served(node, &copies));
         }
@@ -550,8 +551,13 @@ impl Ghost {
 
     /// Passes an event of `node` to the oracle `refinement`, if that is on.
     #[inline(always)]
-    fn pass_to_refinement(&mut self, time: Time, node: NodeId, event: impl FnOnce(&mut Mapping) -> Checked) {
-        if let Some(mapping) = &mut self.mapping
+    fn pass_to_refinement(
+        &mut self,
+        time: Time,
+        node: NodeId,
+        event: impl FnOnce(&mut RefinementMapping) -> CheckResult,
+    ) {
+        if let Some(mapping) = &mut self.refinement
             && self.violation.is_none()
             && mapping.begin_event(self.event_count)
         {

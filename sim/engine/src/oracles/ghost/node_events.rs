@@ -1,6 +1,6 @@
 //! Checks of the trace events that a node reports. The ghost verifies them and never takes them on trust.
 
-use super::{Effect, ExecutedRequest, Ghost, Outcome, PropertyViolation};
+use super::{ExecutedRequest, Ghost, Outcome, PropertyViolation, RequestEffect};
 use crate::oracle::Oracle;
 use iosdb_core::{Digest, Incarnation, Index, NodeEvent, NodeId, NodeSet, Sequence, SessionId, Time, View};
 
@@ -78,7 +78,7 @@ impl Ghost {
                 self.check_state_hash(node, "installs", index, state_hash)?;
                 self.member(node).restore(index)
             }
-            NodeEvent::Whole => self.check_log_repaired(node),
+            NodeEvent::LogRepaired => self.check_log_repaired(node),
             NodeEvent::SnapshotLost { index } => self.on_snapshot_lost(node, index),
             NodeEvent::Expired { session } => {
                 self.check_not_closed(node, session)?;
@@ -186,7 +186,7 @@ impl Ghost {
         let ExecutedRequest { index, position, session, sequence } = request;
         self.check_not_closed(node, session)?;
         self.member(node).execute(index, position)?;
-        let effect = Effect { index, position, revision: None, reply_hash: None };
+        let effect = RequestEffect { index, position, revision: None, reply_hash: None };
         let first = *self.effects.entry((session, sequence)).or_insert_with(|| {
             self.timestamps.record_activity(session, index);
             effect

@@ -61,12 +61,12 @@ impl Quorums {
     }
 
     /// Whether `nodes` contain a phase 2 quorum, which can choose a batch.
-    pub fn phase2(&self, nodes: NodeSet) -> bool {
+    pub fn is_phase2_quorum(&self, nodes: NodeSet) -> bool {
         self.phase2.holds(self.voters, nodes)
     }
 
     /// Whether `nodes` contain a phase 1 quorum, whose promises make a leader.
-    pub fn phase1(&self, nodes: NodeSet) -> bool {
+    pub fn is_phase1_quorum(&self, nodes: NodeSet) -> bool {
         self.phase1.holds(self.voters, nodes)
     }
 }
@@ -105,8 +105,16 @@ mod tests {
         let quorum = &configuration.spec().quorum;
         for bits in 0_u32..1 << members.len() {
             let set: NodeSet = members.iter().copied().filter(|id| bits >> id.0 & 1 == 1).collect();
-            assert_eq!(independent.phase2(set), from_core.has_phase2_quorum(set), "{quorum} of {members:?}: {set}");
-            assert_eq!(independent.phase1(set), from_core.has_phase1_quorum(set), "{quorum} of {members:?}: {set}");
+            assert_eq!(
+                independent.is_phase2_quorum(set),
+                from_core.has_phase2_quorum(set),
+                "{quorum} of {members:?}: {set}"
+            );
+            assert_eq!(
+                independent.is_phase1_quorum(set),
+                from_core.has_phase1_quorum(set),
+                "{quorum} of {members:?}: {set}"
+            );
         }
     }
 

@@ -67,7 +67,10 @@ impl Ghost {
         // If the epoch lists no data directories, or this directory has not announced its id yet, the directory votes
         // only if it took part in the bootstrap. A directory that joined later is not listed in any epoch until it has
         // announced its id.
-        Ok(disks.get(position).zip(member.nonce).map_or(!member.has_joined, |(voting_id, own_id)| own_id == *voting_id))
+        Ok(disks
+            .get(position)
+            .zip(member.directory_id)
+            .map_or(!member.has_joined, |(voting_id, own_id)| own_id == *voting_id))
     }
 
     /// Checks that a member may exit permanently. A phase 2 quorum of `epoch` must hold everything before `epoch`, and
@@ -88,7 +91,7 @@ impl Ghost {
     /// have exited permanently, so no later epoch may count on its vote.
     fn check_no_removed_disk_votes(&self, epoch: Epoch) -> Result<(), PropertyViolation> {
         let previous = Epoch(epoch.0 - 1);
-        for node in self.machines.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
+        for node in self.machines.iter().filter(|node| self.members[usize::from(node.0)].directory_id.is_some()) {
             let votes = |epoch| self.is_voter(node, epoch) == Ok(true);
             let promise_sent = self.members[usize::from(node.0)].promise_sent;
             if votes(epoch) && !votes(previous) && promise_sent > View::ZERO && promise_sent.epoch() < previous {
@@ -112,7 +115,7 @@ impl Ghost {
         digest: Digest,
     ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Durability);
-        if self.log.accepted_by(node, view, index, digest)
+        if self.log.has_accepted_in_view(node, view, index, digest)
             || self.log.chosen(index) == Some(digest) && self.holds_batch(node, index, digest)
         {
             return Ok(());
@@ -125,7 +128,7 @@ impl Ghost {
 
     /// Whether `node` holds this batch durably, in any view.
     pub(super) fn holds_batch(&mut self, node: NodeId, index: Index, digest: Digest) -> bool {
-        self.log.holds(node, index, digest) || self.member(node).committed(index) == Some(digest)
+        self.log.holds_batch(node, index, digest) || self.member(node).committed(index) == Some(digest)
     }
 
     /// Checks that a batch is really chosen when `node` treats it as committed.
@@ -260,8 +263,8 @@ impl Ghost {
     pub(super) fn check_phase1_quorum(&mut self, node: NodeId, view: View) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Leadership);
         let promised: NodeSet =
-            self.machines.iter().filter(|id| self.members[usize::from(id.0)].promised_ever >= view).collect();
-        if self.log.epochs().range_of(view.epoch())?.quorums.phase1(promised) {
+            self.machines.iter().filter(|id| self.members[usize::from(id.0)].highest_promise_ever >= view).collect();
+        if self.log.epochs().range_of(view.epoch())?.quorums.is_phase1_quorum(promised) {
             return Ok(());
         }
         Err((Oracle::Leadership, format!("{node} leads {view}, which only {promised} have promised durably")))
@@ -276,8 +279,7 @@ impl Ghost {
         }
         self.checks.count(Oracle::Epoch);
         let EpochRange { first, spec, disks, .. } = self.log.epochs().range_of(epoch)?.clone();
-        let entered =
-            identity.entered.as_deref().map(|EnteredEpoch { first, draft: spec, disks, .. }| (first, spec, disks));
+        let entered = identity.entered.as_deref().map(|EnteredEpoch { first, spec, disks, .. }| (first, spec, disks));
         self.check_no_removed_disk_votes(epoch)?;
         if entered != Some((&first, &spec, &disks)) {
             return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} with the wrong configuration")));
@@ -356,7 +358,7 @@ impl Ghost {
             promised > view && promised.epoch() == view.epoch()
         };
         let promised_higher: NodeSet = self.machines.iter().filter(has_promised_higher).collect();
-        if quorums.phase1(promised_higher) {
+        if quorums.is_phase1_quorum(promised_higher) {
             return Err((
                 Oracle::Read,
                 format!("{node} relies on a lease of {view}; {promised_higher} have promised higher views"),
@@ -371,7 +373,7 @@ impl Ghost {
                 })
         };
         let bound_members: NodeSet = self.machines.iter().filter(is_bound).collect();
-        if quorums.phase2(bound_members) {
+        if quorums.is_phase2_quorum(bound_members) {
             return self.check_index_is_current(node, index, self.highest_executed);
         }
         Err((

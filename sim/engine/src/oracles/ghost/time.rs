@@ -38,12 +38,13 @@ struct ViewTimestamps {
     /// over.
     last: (Index, Time),
     /// When the leader last committed something, or was active with nothing to commit.
-    worked_at: Time,
-    /// The sum of the intervals between the updates of `worked_at`. Each interval counts for at most one step:
-    /// [`Ghost::step_max`], or `slow_step` if that is longer.
+    last_active_at: Time,
+    /// The sum of the intervals between the updates of `last_active_at`. Each interval counts for at most one step:
+    /// [`Ghost::step_max`], or `slow_commit_latency` if that is longer.
     working_time: Nanos,
     last_proposed: Index,
-    /// For each proposal that has not been sent yet: the values of `working_time` and `slow_step` when it was made.
+    /// For each proposal that has not been sent yet: the values of `working_time` and `slow_commit_latency` when it was
+    /// made.
     proposals: BTreeMap<Index, (Nanos, Nanos)>,
     /// The proposals above the leader's commit index: when each was made, and whether it is committed.
     in_flight: BTreeMap<Index, (Time, bool)>,
@@ -51,7 +52,7 @@ struct ViewTimestamps {
     slow_since: Option<Time>,
     /// The latency of the last commit, if that commit was slow and was proposed after `slow_since`, so that a single
     /// stall cannot explain it. Otherwise zero.
-    slow_step: Nanos,
+    slow_commit_latency: Nanos,
     /// The timestamp that lagged most behind the working time, and the working time at its proposal.
     baseline: (Time, Nanos),
 }
@@ -84,7 +85,7 @@ impl Timestamps {
     pub(super) fn record_proposal(&mut self, now: Time, view: View, index: Index) {
         if let Some(timestamps) = self.views.get_mut(&view) {
             timestamps.last_proposed = index;
-            timestamps.proposals.insert(index, (timestamps.working_time, timestamps.slow_step));
+            timestamps.proposals.insert(index, (timestamps.working_time, timestamps.slow_commit_latency));
             timestamps.in_flight.insert(index, (now, false));
         }
     }
@@ -116,7 +117,7 @@ impl Ghost {
             let baseline = (start_time, Nanos::ZERO);
             self.timestamps
                 .views
-                .insert(view, ViewTimestamps { last, baseline, worked_at: self.now, ..ViewTimestamps::default() });
+                .insert(view, ViewTimestamps { last, baseline, last_active_at: self.now, ..ViewTimestamps::default() });
         }
     }
 
@@ -140,18 +141,19 @@ impl Ghost {
             let latency = self.max_clock_advance(self.now.since(proposed_at));
             timestamps.slow_since = (latency > self.step_max()).then(|| timestamps.slow_since.unwrap_or(self.now));
             let is_lasting = timestamps.slow_since.is_some_and(|since| since <= proposed_at);
-            timestamps.slow_step = if is_lasting { latency } else { Nanos::ZERO };
+            timestamps.slow_commit_latency = if is_lasting { latency } else { Nanos::ZERO };
         }
         self.timestamps.views.insert(view, timestamps);
     }
 
-    /// Adds the time since `worked_at`, but at most one step, to the working time of the leader of `view`.
+    /// Adds the time since `last_active_at`, but at most one step, to the working time of the leader of `view`.
     fn record_work(&mut self, view: View) {
         let Some(timestamps) = self.timestamps.views.get(&view) else { return };
-        let step = self.step_max().max(timestamps.slow_step);
-        let total = timestamps.working_time + self.max_clock_advance(self.now.since(timestamps.worked_at)).min(step);
+        let step = self.step_max().max(timestamps.slow_commit_latency);
+        let total =
+            timestamps.working_time + self.max_clock_advance(self.now.since(timestamps.last_active_at)).min(step);
         self.timestamps.views.entry(view).and_modify(|timestamps| {
-            timestamps.worked_at = self.now;
+            timestamps.last_active_at = self.now;
             timestamps.working_time = total;
         });
     }
@@ -171,7 +173,7 @@ impl Ghost {
         timestamps.last = (index, timestamp);
         self.checks.count(Oracle::LogTime);
         let (working_time, slow_step) =
-            timestamps.proposals.remove(&index).unwrap_or((timestamps.working_time, timestamps.slow_step));
+            timestamps.proposals.remove(&index).unwrap_or((timestamps.working_time, timestamps.slow_commit_latency));
         let earned = timestamps.baseline.0 + Nanos(working_time.0.saturating_sub(timestamps.baseline.1.0));
         timestamps.baseline = (earned.min(timestamp), working_time);
         let limit = earned + step.max(slow_step);

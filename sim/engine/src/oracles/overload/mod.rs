@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     oracle::{Oracle, Violation},
-    rate::{bytes_in, lowest_rate, time_for},
+    rate::{bytes_transferred_in, lowest_rate, time_to_transfer},
     scenario::{Action, GATEWAY_REQUEST_TIMEOUT, Links, Order, Reach, Scenario, faults::Writes},
 };
 use iosdb_core::{
@@ -31,7 +31,7 @@ use iosdb_core::{
     client::{ClientEvent, ClientInput, ClientOutput, EndpointId},
     message::{Admin, Body, PeerMessage, ReportedRole},
 };
-use iosdb_store::recipes::End;
+use iosdb_store::recipes::EndReason;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster is sampled this many times in each election timeout.
@@ -50,7 +50,7 @@ const CATCH_UP_RATE_DIVISOR: u64 = 3;
 /// The syncs of a journal for each segment: one for records, one for the seal, and two for the identity.
 const SYNCS_PER_SEGMENT: u64 = 4;
 /// The `amplification` oracle ignores frames and requests below this size: they may be resent any number of times.
-const LARGE_BYTES: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
+const LARGE_FRAME_BYTES: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
 const COPIES_MAX: u64 = 3;
 
@@ -58,7 +58,7 @@ const COPIES_MAX: u64 = 3;
 #[derive(Debug, Default)]
 pub struct Overload {
     /// Whether the oracles apply to this scenario.
-    applies: bool,
+    is_enabled: bool,
     next_sample: Time,
     has_load_begun: bool,
     /// Whether something other than load has disturbed the cluster: a fault has acted, or a throttled disk or link has
@@ -110,7 +110,7 @@ struct Settling {
     /// The highest index that was executed before the disturbance ended.
     index: Index,
     /// Since when a phase 2 quorum has followed a leader and has applied `index`.
-    works_since: Time,
+    is_stable_since: Time,
 }
 
 /// The `load` line that began last.
@@ -160,19 +160,19 @@ impl Overload {
         // Without a lasting bottleneck, `availability` bounds the recovery from other faults.
         let is_allowed = |action: &Action| {
             rate_without_faults(scenario) > 0
-                || !disturbs(action)
+                || !is_disturbance(action)
                 || matches!(action, Action::Crash(_) | Action::CrashAll(_))
         };
-        let applies = actions().any(|action| matches!(action, Action::Load(_)))
+        let is_enabled = actions().any(|action| matches!(action, Action::Load(_)))
             && actions().all(is_allowed)
             && is_reliable(&scenario.network)
             && is_reliable(&scenario.client_network)
             && (scenario.disk.slow, scenario.order) == (0, Order::Independent)
             && scenario.overrides.is_empty()
             && !scenario.may_reject_puts()
-            && !scenario.disk.has_unlimited_damage
+            && !scenario.disk.has_unlimited_corruption
             && has_generous_limits(scenario);
-        Self { applies, ..Self::default() }
+        Self { is_enabled, ..Self::default() }
     }
 
     /// Records that a disk reads or writes bytes of a snapshot.
@@ -200,7 +200,7 @@ impl Overload {
         let view = batch.timestamp().filter(|_| self.batches.insert(batch.digest()))?.view;
         self.observe_requests(batch);
         let mut large = batch.commands().filter_map(|command| match command {
-            Command::Request { session, sequence, payload, .. } if payload.len() as u64 >= LARGE_BYTES => {
+            Command::Request { session, sequence, payload, .. } if payload.len() as u64 >= LARGE_FRAME_BYTES => {
                 Some((session, sequence))
             }
             _ => None,
@@ -210,7 +210,7 @@ impl Overload {
 }
 
 /// Whether an action may cost the cluster its leader, or keep clients from it.
-fn disturbs(action: &Action) -> bool {
+fn is_disturbance(action: &Action) -> bool {
     use Action::{Client, CloneMember, Disconnect, Load, Members, SetDate, Throttle};
     !matches!(action, Load(_) | Throttle(_) | Members(_) | Disconnect(_) | SetDate(_) | CloneMember(_) | Client { .. })
 }
@@ -241,31 +241,33 @@ fn has_generous_limits(Scenario { cluster, .. }: &Scenario) -> bool {
 impl Overload {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
-        if self.applies && !event.scenario.cluster.quick_start {
+        if self.is_enabled && !event.scenario.cluster.quick_start {
             self.observe_connecting(event);
         }
         match event.kind {
             Kind::LoadBegan(writes) => self.observe_load(event, writes),
             Kind::RateChanged => self.observe_capacity_change(event),
-            Kind::Stops(_) => self.observe_disturbance(event),
+            Kind::MemberExiting(_) => self.observe_disturbance(event),
             Kind::SnapshotOnDisk { id, bytes } => self.observe_snapshot_bytes(id, bytes),
-            Kind::Buffered { link, drained_at } => self.observe_send_buffer(event, link, drained_at),
+            Kind::FrameBuffered { link, drained_at } => self.observe_send_buffer(event, link, drained_at),
             Kind::ProbeBegan => {
                 self.probe_started_at = Some(event.now);
                 self.needs_probe = false;
             }
             Kind::WaitEnded { position, is_done } => self.observe_completion(event, position, is_done),
-            _ if !self.applies => {}
+            _ if !self.is_enabled => {}
             Kind::NodeEvent { id, node_event } => self.check_node_event(event, id, node_event)?,
             Kind::Sent { from, to, message, bytes } => self.check_traffic(event, from, to, message, bytes)?,
             Kind::RequestSent { to, bytes } => self.check_request(event, to, bytes)?,
-            Kind::Overflowed { link, queued_bytes, budget } => {
+            Kind::SendBufferOverflowed { link, queued_bytes, budget } => {
                 self.observe_overflow(event, link, queued_bytes, budget)?
             }
             Kind::LoadSample { has_fault } => self.check_overload(event, has_fault)?,
-            Kind::FaultActed(action) if disturbs(action) => self.observe_disturbance(event),
-            Kind::Starts(_) if self.has_other_disturbance => self.observe_disturbance(event),
-            Kind::Requested { request, .. } if changes_leader(event, &request.body) => self.observe_disturbance(event),
+            Kind::FaultBeganOrEnded(action) if is_disturbance(action) => self.observe_disturbance(event),
+            Kind::MemberStarting(_) if self.has_other_disturbance => self.observe_disturbance(event),
+            Kind::RequestReceived { request, .. } if changes_leader(event, &request.body) => {
+                self.observe_disturbance(event)
+            }
             // A session or lease may expire long after the fault that kept its owner from refreshing it.
             _ if self.has_other_disturbance => {}
             // A session or lease also expires when its user loses the permission for it. Only client 0, which is root,
@@ -277,7 +279,7 @@ impl Overload {
             }
             // Losing a lease can be a violation only if the scenario sets the TTL. Otherwise the TTL is random,
             // and might be shorter than any round trip.
-            Kind::RecipeEnded { client, end: End::Lost } if event.scenario.workload.lease > Nanos::ZERO => {
+            Kind::RecipeEnded { client, end: EndReason::Lost } if event.scenario.workload.lease > Nanos::ZERO => {
                 self.check_stability(event, || format!("the lease of c{client}"))?
             }
             _ => {}
@@ -286,7 +288,7 @@ impl Overload {
     }
 
     fn is_active(&self, event: &Event<'_>) -> bool {
-        self.applies && event.is_safety_phase
+        self.is_enabled && event.is_safety_phase
     }
 
     // ---- Observations.
@@ -311,12 +313,12 @@ impl Overload {
     fn observe_disturbance(&mut self, event: &Event<'_>) {
         self.has_other_disturbance = true;
         let index = event.members().map(|member| event.applied(member.id)).max().unwrap_or_default();
-        self.settling = Some(Settling { index, works_since: event.now });
+        self.settling = Some(Settling { index, is_stable_since: event.now });
         self.observe_capacity_change(event);
     }
 
     fn observe_settling(&mut self, event: &Event<'_>) {
-        let Some(Settling { index, works_since }) = &mut self.settling else { return };
+        let Some(Settling { index, is_stable_since: works_since }) = &mut self.settling else { return };
         let has_caught_up_quorum = |leader: NodeId| {
             let followers = event.members().filter_map(|member| Some(member.node?.status()));
             let ready = followers
@@ -329,7 +331,7 @@ impl Overload {
         };
         if !event.leader().is_some_and(has_caught_up_quorum) {
             *works_since = event.now;
-        } else if event.now.since(*works_since) >= event.timeouts(SETTLE_TIMEOUTS) {
+        } else if event.now.since(*works_since) >= event.election_timeouts(SETTLE_TIMEOUTS) {
             self.settling = None;
         }
     }
@@ -339,11 +341,11 @@ impl Overload {
     /// bytes. An election that results from such a delay is not a violation.
     fn observe_send_buffer(&mut self, event: &Event<'_>, (from, to): (u8, u8), drained_at: Time) {
         let is_throttled = |member: u8| event.member(NodeId(member)).link_throttle > 0;
-        if drained_at.since(event.now) > Nanos(event.timeouts(1).0 / 2)
+        if drained_at.since(event.now) > Nanos(event.election_timeouts(1).0 / 2)
             && from.max(to) < event.scenario.cluster.nodes
             && (is_throttled(from) || is_throttled(to))
         {
-            self.heartbeats_late_until = self.heartbeats_late_until.max(drained_at + event.timeouts(1));
+            self.heartbeats_late_until = self.heartbeats_late_until.max(drained_at + event.election_timeouts(1));
         }
     }
 
@@ -398,10 +400,10 @@ impl Overload {
             && let Backlog::Draining { since, .. } = self.backlog
             && succeeded
             && began >= since
-            && event.now.since(began) <= event.timeouts(1)
+            && event.now.since(began) <= event.election_timeouts(1)
             && self.ended_bytes >= self.offered_bytes
         {
-            event.count(Oracle::Resumption);
+            event.count_check(Oracle::Resumption);
             self.backlog = Backlog::None;
         }
     }
@@ -416,7 +418,7 @@ impl Overload {
 
     fn check_node_event(&mut self, event: &Event<'_>, id: NodeId, node_event: &NodeEvent) -> Verdict {
         match node_event {
-            NodeEvent::Executed { session, sequence, .. } if event.member(id).leading.is_some() => {
+            NodeEvent::Executed { session, sequence, .. } if event.member(id).led_view.is_some() => {
                 let write = event.cluster.pending_load_write((*session, *sequence));
                 self.goodput_bytes += write.map_or(0, |write| write.request.len() as u64);
             }
@@ -430,16 +432,16 @@ impl Overload {
             }
             NodeEvent::SnapshotTaken { .. } => self.snapshots.retain(|member, _| *member != id),
             // Not a violation: a leader with a throttled disk steps down in favour of a member with a faster disk.
-            NodeEvent::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(event, id) => {
+            NodeEvent::SteppedDown { reason: StepDown::DiskStalled, .. } if self.is_disk_behind(event, id) => {
                 self.observe_disturbance(event);
             }
-            NodeEvent::Candidate { .. } | NodeEvent::SteppedDown { why: StepDown::NoQuorum, .. }
+            NodeEvent::Candidate { .. } | NodeEvent::SteppedDown { reason: StepDown::NoQuorum, .. }
                 if event.now < self.heartbeats_late_until =>
             {
                 self.observe_disturbance(event);
             }
             NodeEvent::Candidate { view }
-            | NodeEvent::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
+            | NodeEvent::SteppedDown { view, reason: StepDown::NoQuorum | StepDown::DiskStalled } => {
                 self.check_election(event, id, node_event, *view)?;
             }
             _ => {}
@@ -451,7 +453,7 @@ impl Overload {
         // Two kinds of election are not violations: the first election of a new epoch, and an election that a
         // competing candidate starts within one election timeout after a leader began to accept requests.
         let is_settled = |(leader_view, opened_at): (View, Time)| {
-            leader_view.epoch() == view.epoch() && opened_at + event.timeouts(1) < event.now
+            leader_view.epoch() == view.epoch() && opened_at + event.election_timeouts(1) < event.now
         };
         if self.leader_view.is_some_and(is_settled) {
             self.check_stability(event, || format!("its leader ({id} reports \"{node_event}\")"))?;
@@ -464,7 +466,7 @@ impl Overload {
     fn is_disk_behind(&self, event: &Event<'_>, id: NodeId) -> bool {
         let Overload { capacity_changed_at, snapshots, .. } = self;
         let has_leftover_work = |changed_at| {
-            event.now < changed_at + event.timeouts(SETTLE_TIMEOUTS)
+            event.now < changed_at + event.election_timeouts(SETTLE_TIMEOUTS)
                 || snapshots.get(&id).is_some_and(|began| *began < changed_at)
         };
         event.member(id).disk_throttle > 0 || capacity_changed_at.is_some_and(has_leftover_work)
@@ -506,7 +508,7 @@ impl Overload {
             }
             // These forwards do not count, because clients repeat their requests until the follower notices that its
             // leader is gone. `check_request` makes the same exception.
-            PeerMessage::Forward { .. } if event.member(to).leading.is_none() => return Ok(()),
+            PeerMessage::Forward { .. } if event.member(to).led_view.is_none() => return Ok(()),
             PeerMessage::Forward { batch, .. } => self.observe_requests(batch),
             // A thrifty leader sends a batch only to a phase 2 quorum. If the leader is such a quorum by itself, it
             // sends no `Accept`, and the requests first appear in `Entries`.
@@ -515,17 +517,17 @@ impl Overload {
             }
             _ => {}
         }
-        if bytes < LARGE_BYTES {
+        if bytes < LARGE_FRAME_BYTES {
             return Ok(());
         }
-        event.count(Oracle::Amplification);
+        event.count_check(Oracle::Amplification);
         let link_bytes = self.link_bytes.entry((from, to)).or_default();
         *link_bytes += bytes;
         // If a leader is a quorum by itself, an executed request might cross the link only inside a snapshot.
         // `distinct_bytes` does not count such requests, so the goodput is used if it is larger.
         let link_bytes = *link_bytes;
         let distinct_bytes = self.distinct_bytes.max(self.goodput_bytes);
-        if link_bytes > COPIES_MAX * (distinct_bytes + 4 * LARGE_BYTES) {
+        if link_bytes > COPIES_MAX * (distinct_bytes + 4 * LARGE_FRAME_BYTES) {
             let text =
                 format!("{from} has sent {to} {link_bytes} bytes for {distinct_bytes} bytes of distinct requests");
             return event.violation(Oracle::Amplification, text);
@@ -538,11 +540,11 @@ impl Overload {
     /// knows no leader does not count: clients repeat such a request as long as the election takes, and the `client`
     /// oracle checks their backoff.
     fn check_request(&mut self, event: &Event<'_>, to: NodeId, bytes: u64) -> Verdict {
-        if self.is_active(event) && bytes >= LARGE_BYTES && self.has_leader(event, to) {
+        if self.is_active(event) && bytes >= LARGE_FRAME_BYTES && self.has_leader(event, to) {
             self.client_bytes += bytes;
             let Overload { client_bytes, offered_bytes, has_other_disturbance, .. } = *self;
             if !has_other_disturbance
-                && u64::from(event.scenario.workload.value) < LARGE_BYTES / 8
+                && u64::from(event.scenario.workload.value) < LARGE_FRAME_BYTES / 8
                 && client_bytes > 2 * COPIES_MAX * offered_bytes
             {
                 let text =
@@ -556,7 +558,7 @@ impl Overload {
     /// Whether a member knows of a leader, and that leader has not stepped down.
     fn has_leader(&self, event: &Event<'_>, id: NodeId) -> bool {
         let leader = event.cluster.node(id).and_then(|node| node.status().leader);
-        leader.is_some_and(|leader| event.member(leader).leading.is_some())
+        leader.is_some_and(|leader| event.member(leader).led_view.is_some())
     }
 
     // ---- Memory.
@@ -572,8 +574,8 @@ impl Overload {
     }
 
     fn check_queue(&mut self, event: &Event<'_>, leader: NodeId, queued_bytes: u64, rate: u64) -> Verdict {
-        event.count(Oracle::Memory);
-        let budget = bytes_in(event.timeouts(MEASURED_TIMEOUTS), rate) + self.load.value_bytes;
+        event.count_check(Oracle::Memory);
+        let budget = bytes_transferred_in(event.election_timeouts(MEASURED_TIMEOUTS), rate) + self.load.value_bytes;
         if queued_bytes > budget {
             let text = format!("{leader} admits writes to a queue of {queued_bytes} bytes; its budget is {budget}");
             return event.violation(Oracle::Memory, text);
@@ -585,7 +587,7 @@ impl Overload {
 
     #[inline]
     pub fn is_sample_due(&self, now: Time) -> bool {
-        self.applies && self.has_load_begun && now >= self.next_sample
+        self.is_enabled && self.has_load_begun && now >= self.next_sample
     }
 
     /// Whether a client should now begin a write that shows whether service has resumed.
@@ -595,20 +597,20 @@ impl Overload {
 
     fn check_overload(&mut self, event: &Event<'_>, has_fault: bool) -> Verdict {
         let is_hindered = |member: Member<'_>| match member.node.map(|node| node.status()) {
-            Some(status) => status.log_incomplete || status.unknown > 0,
+            Some(status) => status.log_incomplete || status.unreadable_entries > 0,
             // A member that is down counts as a disturbance if clients may know only its address.
             None => event.scenario.cluster.reach != Reach::All,
         };
         if has_fault {
-            self.undrained_until = event.now + event.timeouts(1);
+            self.undrained_until = event.now + event.election_timeouts(1);
         }
         if has_fault || event.members().any(is_hindered) {
             self.observe_disturbance(event);
         }
         self.observe_settling(event);
-        let interval = Nanos(event.timeouts(1).0 / SAMPLES_PER_TIMEOUT);
+        let interval = Nanos(event.election_timeouts(1).0 / SAMPLES_PER_TIMEOUT);
         self.next_sample = self.next_sample.max(event.now - interval) + interval;
-        event.count(Oracle::Stability);
+        event.count_check(Oracle::Stability);
         self.check_goodput(event, interval)?;
         self.allow_for_connecting(event, interval);
         self.check_resumption(event)
@@ -616,7 +618,7 @@ impl Overload {
 
     /// The rate in bytes per second at which the fastest phase 2 quorum accepts a leader's writes; zero if nothing
     /// limits it.
-    fn bottleneck(&self, event: &Event<'_>, leader: NodeId) -> u64 {
+    fn bottleneck_rate(&self, event: &Event<'_>, leader: NodeId) -> u64 {
         let cpu_rate = event.scenario.processor.throughput;
         let rate_of = |id: NodeId| {
             let link_rate = if id == leader { 0 } else { bandwidth(event, leader, id) };
@@ -645,7 +647,7 @@ impl Overload {
         // With authentication, an unknown part of the load is denied.
         let leader =
             leader.filter(|_| !event.scenario.workload.users || !event.model().model.state().users.status.is_enabled);
-        let leader_and_rate = leader.map(|leader| (leader, self.bottleneck(event, leader)));
+        let leader_and_rate = leader.map(|leader| (leader, self.bottleneck_rate(event, leader)));
         let Some((leader, rate)) = leader_and_rate.filter(|(_, rate)| (1..=load_rate).contains(rate)) else {
             self.measurement = None;
             return Ok(());
@@ -655,8 +657,8 @@ impl Overload {
         let has_learner = node.is_some_and(|node| !node.membership().learners.is_empty());
         let [older, previous] = self.queued_bytes;
         self.queued_bytes = [previous, queued_bytes];
-        let ramp_time = event.timeouts(SETTLE_TIMEOUTS);
-        let measured_time = event.timeouts(MEASURED_TIMEOUTS);
+        let ramp_time = event.election_timeouts(SETTLE_TIMEOUTS);
+        let measured_time = event.election_timeouts(MEASURED_TIMEOUTS);
         let disk_rate = throughput(event, leader);
         let starting_at =
             |from| Measurement { from, goodput_bytes, capacity: 0, snapshots: BTreeMap::new(), growing_queue_bytes: 0 };
@@ -666,7 +668,8 @@ impl Overload {
             return Ok(());
         }
         let usable_rate = lowest_rate([rate, segment_rate(event.scenario)]);
-        measurement.capacity += bytes_in(interval, usable_rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
+        measurement.capacity +=
+            bytes_transferred_in(interval, usable_rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
         if queued_bytes > previous + value_bytes {
             measurement.growing_queue_bytes = measurement.growing_queue_bytes.max(older.min(previous));
         }
@@ -675,13 +678,16 @@ impl Overload {
         }
         // Snapshots use part of a disk's throughput.
         let snapshot_bytes = measurement.snapshots.values().max().copied().unwrap_or(0);
-        let disk_capacity =
-            if disk_rate == 0 { u64::MAX } else { bytes_in(measured_time, disk_rate).saturating_sub(snapshot_bytes) };
+        let disk_capacity = if disk_rate == 0 {
+            u64::MAX
+        } else {
+            bytes_transferred_in(measured_time, disk_rate).saturating_sub(snapshot_bytes)
+        };
         let capacity = measurement.capacity.min(disk_capacity);
         let executed_bytes = goodput_bytes - measurement.goodput_bytes;
         let growing_queue_bytes = measurement.growing_queue_bytes;
         *measurement = starting_at(now);
-        event.count(Oracle::Goodput);
+        event.count_check(Oracle::Goodput);
         if 2 * (executed_bytes + value_bytes) < capacity {
             let text = format!(
                 "goodput was {executed_bytes} bytes in {measured_time} of overload; the capacity was {capacity}"
@@ -707,7 +713,7 @@ impl Overload {
         match self.backlog {
             Backlog::Growing if now >= self.load.end && !is_throttled && can_serve => {
                 let (bytes, drain_time) = self.backlog(event);
-                let until = now + event.timeouts(RESUME_TIMEOUTS) + drain_time.times(2);
+                let until = now + event.election_timeouts(RESUME_TIMEOUTS) + drain_time.times(2);
                 self.backlog = Backlog::Draining { since: now, until, bytes };
             }
             Backlog::Draining { since, until, bytes } if now > until => {
@@ -734,7 +740,10 @@ impl Overload {
         let ended_bytes = if has_gateways { goodput_bytes } else { ended_bytes };
         let waiting_bytes = offered_bytes.saturating_sub(ended_bytes);
         let catch_up_bytes = if settling.is_some() { goodput_bytes } else { 0 };
-        (waiting_bytes + catch_up_bytes, time_for(waiting_bytes, rate).min(deadline) + time_for(catch_up_bytes, rate))
+        (
+            waiting_bytes + catch_up_bytes,
+            time_to_transfer(waiting_bytes, rate).min(deadline) + time_to_transfer(catch_up_bytes, rate),
+        )
     }
 
     /// Whether bytes might be queued somewhere. If so, the bounds of the availability oracle do not apply.

@@ -1,7 +1,7 @@
 //! Tests that each overload oracle fires.
 
 use super::*;
-use crate::oracles::fixture::{Fixture, violated};
+use crate::oracles::fixture::{Fixture, violated_oracle_of};
 use bytes::Bytes;
 use iosdb_core::{BatchBuilder, Timestamp};
 
@@ -16,7 +16,7 @@ struct Run {
 
 impl Run {
     fn emit(&mut self, kind: Kind<'_>) {
-        self.violated = self.violated.or(violated(self.overload.observe(&self.fixture.event(kind))));
+        self.violated = self.violated.or(violated_oracle_of(self.overload.observe(&self.fixture.event(kind))));
     }
 
     /// Lets `timeouts` election timeouts pass. The leader executes `goodput_bytes` between two samples.
@@ -56,7 +56,7 @@ fn an_election_is_a_violation_unless_a_member_has_crashed() {
     for (crashes, verdict) in [(false, Some(Oracle::Stability)), (true, None)] {
         let mut run = loaded();
         if crashes {
-            run.emit(Kind::Stops(N1));
+            run.emit(Kind::MemberExiting(N1));
         }
         run.emit(Kind::NodeEvent { id: N0, node_event: &NodeEvent::Candidate { view: View { round: 9, node: N0 } } });
         assert_eq!(run.violated, verdict);
@@ -148,7 +148,7 @@ fn a_send_buffer_must_not_overflow() {
     let mut run = loaded();
     // The network's endpoint 3 is a client.
     for (link, verdict) in [((0, 3), None), ((0, 1), Some(Oracle::Memory))] {
-        run.emit(Kind::Overflowed { link, queued_bytes: 60_000, budget: 50_000 });
+        run.emit(Kind::SendBufferOverflowed { link, queued_bytes: 60_000, budget: 50_000 });
         assert_eq!(run.violated, verdict);
     }
 }

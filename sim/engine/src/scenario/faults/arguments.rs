@@ -10,29 +10,44 @@ use crate::scenario::{
 use iosdb_core::{Nanos, NodeId, NodeSet, View};
 use std::fmt;
 
-/// True if the whole machine loses power, which may lose unsynced writes. False if only the process dies; the page
-/// cache then survives.
+/// What fails in a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Power(pub bool);
+pub enum CrashKind {
+    /// Only the process dies, so the page cache survives.
+    Process,
+    /// The whole machine loses power, which may lose unsynced writes.
+    PowerLoss,
+}
 
-impl Argument for Power {
+impl CrashKind {
+    /// A power loss if `condition` holds, and otherwise a crash of the process.
+    pub fn power_loss_if(condition: bool) -> Self {
+        if condition { Self::PowerLoss } else { Self::Process }
+    }
+
+    pub fn is_power_loss(self) -> bool {
+        self == Self::PowerLoss
+    }
+}
+
+impl Argument for CrashKind {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         match rest.peek().filter(|token| !token.contains('=')) {
-            None => Ok(Power(false)),
-            Some(_) if rest.take("process") => Ok(Power(false)),
-            Some(_) if rest.take("power") => Ok(Power(true)),
+            None => Ok(CrashKind::Process),
+            Some(_) if rest.take("process") => Ok(CrashKind::Process),
+            Some(_) if rest.take("power") => Ok(CrashKind::PowerLoss),
             Some(other) => Err(unknown_token("kind of crash", other, ["process", "power"])),
         }
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0 { " power" } else { " process" })
+        f.write_str(if self.is_power_loss() { " power" } else { " process" })
     }
 }
 
 /// An element of a group in a partition. The roles are resolved to members in the order of the variants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Party {
+pub enum GroupElement {
     Named(Endpoint),
     Leader,
     /// Each mention stands for another follower.
@@ -41,41 +56,46 @@ pub enum Party {
     Rest,
 }
 
-impl fmt::Display for Party {
+impl fmt::Display for GroupElement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Party::Named(end) => end.fmt(f),
-            Party::Leader => f.write_str("leader"),
-            Party::Follower => f.write_str("follower"),
-            Party::Rest => f.write_str("rest"),
+            GroupElement::Named(end) => end.fmt(f),
+            GroupElement::Leader => f.write_str("leader"),
+            GroupElement::Follower => f.write_str("follower"),
+            GroupElement::Rest => f.write_str("rest"),
         }
     }
 }
 
-impl Party {
+impl GroupElement {
     fn parse(name: &str) -> Result<Self, String> {
-        let role = [Party::Leader, Party::Follower, Party::Rest].into_iter().find(|role| role.to_string() == name);
-        role.or(Endpoint::parse(name).ok().map(Party::Named))
+        let role = [GroupElement::Leader, GroupElement::Follower, GroupElement::Rest]
+            .into_iter()
+            .find(|role| role.to_string() == name);
+        role.or(Endpoint::parse(name).ok().map(GroupElement::Named))
             .ok_or_else(|| format!("\"{name}\" is not in a partition such as: leader follower c0 | n3 rest"))
     }
 }
 
 /// The groups of a partition, written as `a b | c d [oneway]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Sides {
+pub struct PartitionGroups {
     /// At least two disjoint groups.
-    pub groups: Vec<Vec<Party>>,
+    pub groups: Vec<Vec<GroupElement>>,
     /// If set, messages are lost in one direction only: from a group to the groups that are listed after it.
     pub oneway: bool,
 }
 
-impl Sides {
+impl PartitionGroups {
     pub fn new(groups: Vec<Vec<Endpoint>>, oneway: bool) -> Self {
-        Self { groups: groups.into_iter().map(|group| group.into_iter().map(Party::Named).collect()).collect(), oneway }
+        Self {
+            groups: groups.into_iter().map(|group| group.into_iter().map(GroupElement::Named).collect()).collect(),
+            oneway,
+        }
     }
 }
 
-impl Argument for Sides {
+impl Argument for PartitionGroups {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mut groups = vec![Vec::new()];
         let mut oneway = false;
@@ -86,7 +106,7 @@ impl Argument for Sides {
                 match name {
                     "" => {}
                     "oneway" => oneway = true,
-                    name => groups.last_mut().expect("there is always a group").push(Party::parse(name)?),
+                    name => groups.last_mut().expect("there is always a group").push(GroupElement::parse(name)?),
                 }
             }
         }
@@ -108,11 +128,12 @@ impl Argument for Sides {
         })?;
         let mut ends = groups.concat();
         ends.sort_unstable();
-        if let Some(duplicate) = ends.windows(2).find(|pair| pair[0] == pair[1] && pair[0] != Party::Follower) {
+        if let Some(duplicate) = ends.windows(2).find(|pair| pair[0] == pair[1] && pair[0] != GroupElement::Follower) {
             return Err(format!("{} is in two groups", duplicate[0]));
         }
-        ends.iter()
-            .try_for_each(|end| if let Party::Named(end) = end { check::endpoint(scenario, *end) } else { Ok(()) })
+        ends.iter().try_for_each(|end| {
+            if let GroupElement::Named(end) = end { check::endpoint(scenario, *end) } else { Ok(()) }
+        })
     }
 }
 
@@ -124,7 +145,7 @@ pub enum Component {
 }
 
 impl Keyword for Component {
-    const WHAT: &'static str = "part of a node";
+    const DESCRIPTION: &'static str = "part of a node";
     const WORDS: &'static [(&'static str, Self)] = &[("disk", Component::Disk), ("links", Component::Links)];
 }
 
@@ -158,7 +179,7 @@ pub enum BitRotPart {
 }
 
 impl Keyword for BitRotPart {
-    const WHAT: &'static str = "part of a journal";
+    const DESCRIPTION: &'static str = "part of a journal";
     const WORDS: &'static [(&'static str, Self)] = &[
         ("body", BitRotPart::Body),
         ("slot", BitRotPart::Slot),
@@ -174,7 +195,7 @@ pub enum Corruption {
     /// A single bit is flipped.
     Bit,
     /// The whole part is overwritten with random bytes.
-    Whole,
+    RandomBytes,
     /// The whole part is overwritten with zeros, like a lost write.
     Zero,
     /// The whole part is overwritten with another part of the same kind, like a misdirected write.
@@ -182,18 +203,18 @@ pub enum Corruption {
     /// The bytes stay unchanged, but cannot be read until they are written again.
     Unreadable,
     /// The whole part goes back to an earlier version of itself.
-    Older,
+    OlderVersion,
 }
 
 impl Keyword for Corruption {
-    const WHAT: &'static str = "kind of damage";
+    const DESCRIPTION: &'static str = "kind of damage";
     const WORDS: &'static [(&'static str, Self)] = &[
         ("bit", Corruption::Bit),
-        ("whole", Corruption::Whole),
+        ("whole", Corruption::RandomBytes),
         ("zero", Corruption::Zero),
         ("misdirected", Corruption::Misdirected),
         ("unreadable", Corruption::Unreadable),
-        ("older", Corruption::Older),
+        ("older", Corruption::OlderVersion),
     ];
 }
 
@@ -218,12 +239,12 @@ impl Argument for Ppm {
 
 /// `[-]TIME`: how far a clock jumps, and in which direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shift {
+pub struct ClockShift {
     pub backward: bool,
     pub distance: Nanos,
 }
 
-impl Argument for Shift {
+impl Argument for ClockShift {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let text = rest.next("a length of time, such as 2s or -2s")?;
         let (backward, distance) = text.strip_prefix('-').map_or((false, text), |distance| (true, distance));

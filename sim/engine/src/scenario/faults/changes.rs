@@ -45,7 +45,7 @@ impl Settings {
 impl Argument for Settings {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mut settings = Self::default();
-        while let Some((key, value)) = rest.pair() {
+        while let Some((key, value)) = rest.take_key_value() {
             settings.values.push(match key {
                 "quorum" => Setting::Quorum(Value::read(value)?),
                 "window" => Setting::Window(Value::read(value)?),
@@ -113,7 +113,7 @@ impl Retry {
 
 impl Argument for Retry {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
-        match (rest.pair(), rest.pair()) {
+        match (rest.take_key_value(), rest.take_key_value()) {
             (Some(("until", epoch)), Some(("every", time))) => {
                 Ok(Self { until: Epoch(Value::read(epoch)?), every: Value::read(time)? })
             }

@@ -18,7 +18,7 @@ pub enum Mode {
 }
 
 impl Keyword for Mode {
-    const WHAT: &'static str = "way to start";
+    const DESCRIPTION: &'static str = "way to start";
     const WORDS: &'static [(&'static str, Self)] =
         &[("new", Mode::New), ("existing", Mode::Existing), ("auto", Mode::Auto)];
 }
@@ -45,7 +45,7 @@ impl Argument for CommandLine {
         let mode = Mode::read(rest)?;
         let members =
             if rest.peek().is_some_and(|token| node(token).is_ok()) { NodeSet::read(rest)? } else { NodeSet::EMPTY };
-        let token = match rest.pair() {
+        let token = match rest.take_key_value() {
             Some(("token", value)) => Some(Value::read(value)?),
             Some((key, _)) => return Err(unknown_token("key", key, ["token"])),
             None => None,

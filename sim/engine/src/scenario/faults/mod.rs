@@ -9,14 +9,17 @@ mod changes;
 mod command_line;
 mod rules;
 
-pub use arguments::{BitRotPart, Blocked, Component, Corruption, Party, Power, Ppm, Rate, Round, Shift, Sides, Writes};
+pub use arguments::{
+    BitRotPart, Blocked, ClockShift, Component, Corruption, CrashKind, GroupElement, PartitionGroups, Ppm, Rate, Round,
+    Writes,
+};
 pub use changes::{Retry, Settings};
 pub use command_line::{CommandLine, Mode};
 
 use super::{
     Call, ClientId, Command, CommandKind, Endpoint, FaultDuration, MessageKind, Scenario, Target,
     argument::Argument,
-    assertion::{Expectation, Leaders},
+    assertion::{Expectation, LeaderExpectation},
     check,
     operation::LockAction,
     parse::{Tokens, unknown_token},
@@ -90,15 +93,15 @@ faults! {
     "wait" Wait { time: Nanos }
         example "wait 1s"
     /// Asserts who leads.
-    "expect leader" ExpectLeader { leaders: Leaders }
+    "expect leader" ExpectLeader { leaders: LeaderExpectation }
         example "expect leader any within=1s"
 
     /// Kills a node's process. With `power`, the machine loses power: unsynced writes may be lost, and no connection is
     /// closed. The node restarts after `for`.
-    "crash" Crash { node: Target, power: Power, restart_after: Option<Nanos> }
+    "crash" Crash { node: Target, crash_kind: CrashKind, restart_after: Option<Nanos> }
         example "crash leader power for=1s"
     /// Crashes the whole cluster at once.
-    "crash all" CrashAll { power: Power, restart_after: Option<Nanos> }
+    "crash all" CrashAll { crash_kind: CrashKind, restart_after: Option<Nanos> }
         example "crash all power for=100ms"
     /// Requests an orderly shutdown. A leader hands over its leadership first. `for` counts from the end of
     /// the shutdown.
@@ -126,7 +129,7 @@ faults! {
 
     /// Messages from one group to another are lost from now on. Endpoints that are not in any group are not affected.
     /// With `oneway` after the groups, only messages to later groups are lost.
-    "partition" Partition { sides: Sides, fault_duration: FaultDuration }
+    "partition" Partition { sides: PartitionGroups, fault_duration: FaultDuration }
         example "partition leader follower c0 | rest for=1s"
     /// Cuts a node off from all other members and from clients, in both directions.
     "isolate" Isolate { node: Target, fault_duration: FaultDuration }
@@ -163,7 +166,7 @@ faults! {
     /// Damages durable bytes of a node, within the *fault budget*: only where the protocol promises to survive the
     /// damage. If the disk has no such bytes, the fault has no effect and does not count as
     /// fired. A node notices the damage only at its next start. Without `index`, the record is chosen at random.
-    "rot" Rot { node: Target, part: BitRotPart, index: Option<Index>, damage: Corruption }
+    "rot" BitRot { node: Target, part: BitRotPart, index: Option<Index>, corruption: Corruption }
         example "c0 put k a\nwait 100ms\nrot n0 body bit"
     /// All unreadable bytes of a node become readable again. The next start may then recover other records than those
     /// that earlier starts relied on, so the fault budget treats this like damage.
@@ -177,7 +180,7 @@ faults! {
     /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
     /// undoes every write made since the fault began. Allowed only if the quorums would still intersect as required
     /// without this member.
-    "lie" Lie { node: Target }
+    "lie" FakeSyncs { node: Target }
         example "unsafe\nlie n0"
     /// Copies the node's data directory, as a program that reads its files would see it at that moment.
     "copy" CopyDisk { node: Target }
@@ -215,20 +218,20 @@ faults! {
     /// The clock of the node's machine jumps, and jumps the other way when the fault ends. The driver never passes a
     /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,
     /// apart from one nanosecond each time the clock is read, until the machine's clock has caught up.
-    "jump" Jump { node: Target, shift: Shift, fault_duration: FaultDuration }
+    "jump" Jump { node: Target, shift: ClockShift, fault_duration: FaultDuration }
         example "jump leader -2s"
     /// The time of day on these machines is set wrong by this much. It is corrected when the fault ends.
-    "date" SetDate { shift: Shift, nodes: NodeSet, fault_duration: FaultDuration }
+    "date" SetDate { shift: ClockShift, nodes: NodeSet, fault_duration: FaultDuration }
         example "date -45s n0 n1 for=1s"
 
     /// An operator queries the status of a node, and sends it requests that it must refuse.
     "inspect" Inspect { node: Target }
         example "inspect leader"
     /// The node reports wrong hashes of its state, as if its memory were damaged.
-    "miscount" Miscount { node: Target, fault_duration: FaultDuration }
+    "miscount" ReportWrongHashes { node: Target, fault_duration: FaultDuration }
         example "miscount follower for=1s"
     /// A bit of a current or past value flips in the memory of the node. If the node stops, it is restarted.
-    "flip" Flip { node: Target }
+    "flip" FlipBit { node: Target }
         example "c0 put k a\nflip leader"
     /// All nodes learn of a view with this round, so that the next leaders have views above it.
     "outbid" Outbid { round: Round }
@@ -368,11 +371,13 @@ impl Action {
     }
 
     /// Whether the action has the keyword `leader` or `follower` in place of a member.
-    pub(crate) fn names_role(&self) -> bool {
+    pub(crate) fn targets_by_role(&self) -> bool {
         match self {
-            Action::Partition(Partition { sides, .. }) => {
-                sides.groups.iter().flatten().any(|party| matches!(party, Party::Leader | Party::Follower))
-            }
+            Action::Partition(Partition { sides, .. }) => sides
+                .groups
+                .iter()
+                .flatten()
+                .any(|party| matches!(party, GroupElement::Leader | GroupElement::Follower)),
             // These refer to the member that had the role when it stopped.
             Action::Restart(_) | Action::Resume(_) => false,
             other => matches!(other.target(), Some(Target::Leader | Target::Follower)),
@@ -380,9 +385,9 @@ impl Action {
     }
 
     /// The time until the fault ends by itself for the last time; zero if it never does.
-    pub(crate) fn length(&self) -> Nanos {
+    pub(crate) fn total_duration(&self) -> Nanos {
         self.parts()
-            .and_then(|(_, arguments)| arguments.iter().map(|argument| argument.length()).max())
+            .and_then(|(_, arguments)| arguments.iter().map(|argument| argument.total_duration()).max())
             .unwrap_or(Nanos::ZERO)
     }
 

@@ -1,12 +1,12 @@
 //! What each fault requires of its scenario, beyond valid individual arguments.
 
-use super::{Action, BitRotPart, Corruption, Jump, Replace, Rerank, Rot, WipeDisk};
+use super::{Action, BitRot, BitRotPart, Corruption, Jump, Replace, Rerank, WipeDisk};
 use crate::scenario::{Liveness, Order, Scenario, Target, check};
 
 pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> {
     match action {
         Action::Rerank(fault) => fault.check(scenario),
-        Action::Rot(fault) => fault.check(),
+        Action::BitRot(fault) => fault.check(),
         Action::WipeDisk(fault) if !scenario.is_lifecycle => fault.check(scenario),
         Action::Jump(fault) => fault.check(scenario),
         Action::Replace(fault) => fault.check(scenario),
@@ -35,9 +35,9 @@ impl Rerank {
     }
 }
 
-impl Rot {
+impl BitRot {
     fn check(&self) -> Result<(), String> {
-        let Self { part, index, damage: corruption, .. } = self;
+        let Self { part, index, corruption, .. } = self;
         check::require(*part != BitRotPart::Identity || index.is_none(), || "an identity file has no index".into())?;
         check::require(*part != BitRotPart::Snapshot || index.is_none(), || {
             "a snapshot takes no index, because there is at most one".into()
@@ -54,9 +54,9 @@ impl Rot {
 
 /// Checks that the members whose disks survive the plan contain a quorum of each phase. The check is skipped if the
 /// scenario has its own `liveness` directive.
-fn leaves_quorums(scenario: &Scenario) -> Result<(), String> {
+fn check_quorums_survive(scenario: &Scenario) -> Result<(), String> {
     let implied = scenario.implied_liveness();
-    let Liveness::Core { nodes, .. } = &implied else { return Ok(()) };
+    let Liveness::StableMembers { nodes, .. } = &implied else { return Ok(()) };
     let configuration = scenario.cluster.configuration()?;
     let survivors = nodes.iter().copied().collect();
     let survives =
@@ -69,7 +69,7 @@ fn leaves_quorums(scenario: &Scenario) -> Result<(), String> {
 impl WipeDisk {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         let Target::Node(node) = self.node else { return Ok(()) };
-        leaves_quorums(scenario)?;
+        check_quorums_survive(scenario)?;
         check::require(!scenario.stable_members().contains(&node), || {
             format!("{node} cannot recover from a wipe, so it must not be a stable member (liveness core=...)")
         })
@@ -88,7 +88,7 @@ impl Jump {
 impl Replace {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         let Target::Node(node) = self.node else { return Ok(()) };
-        leaves_quorums(scenario)?;
+        check_quorums_survive(scenario)?;
         check::require(!scenario.stable_members().contains(&node), || {
             format!("{node} may never become a voter again, so it must not be a stable member (liveness core=...)")
         })

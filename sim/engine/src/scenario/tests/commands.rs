@@ -1,6 +1,6 @@
 //! Tests of the interactive client's commands in scenarios.
 
-use super::rejected;
+use super::assert_rejected;
 use crate::{
     Oracle, Scenario,
     explanation::narrate,
@@ -111,7 +111,7 @@ fn mistakes_in_commands_are_rejected_with_hint() {
         ("watch a b", "expected watch [PREFIX] or watch --key KEY, and perhaps --from REVISION"),
         ("get {a expect \"\\x7d\"", "quote the word that begins with a bracket"),
     ] {
-        rejected(&format!("c0 {line}"), &format!("line 2: {problem}"));
+        assert_rejected(&format!("c0 {line}"), &format!("line 2: {problem}"));
     }
     let too_early = run(&parse("c0 put k a --lease $a\nc0 lease grant 1s as $a")).violation.unwrap();
     assert!(too_early.text.contains("has not been granted"), "{too_early}");

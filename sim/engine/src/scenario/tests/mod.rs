@@ -192,82 +192,94 @@ fn whitespace_comments_and_explicit_defaults_are_ignored() {
 
 /// Asserts that parsing the header followed by `lines` fails with the message `problem`.
 #[track_caller]
-fn rejected(lines: &str, problem: &str) {
+fn assert_rejected(lines: &str, problem: &str) {
     let error = format!("ios-scenario 1\n{lines}").parse::<Scenario>().unwrap_err();
     assert_eq!(error.to_string(), problem);
 }
 
 #[test]
 fn misspelt_words_are_rejected_with_their_line_and_a_suggestion() {
-    rejected("seed 1\nclutser nodes=3", "line 3: unknown directive \"clutser\"; did you mean \"cluster\"?");
-    rejected("cluster nodse=3", "line 2: unknown key \"nodse\"; did you mean \"nodes\"?");
-    rejected("cluster application=none", "line 2: unknown key \"application\"; see docs/reference/scenarios.md");
+    assert_rejected("seed 1\nclutser nodes=3", "line 3: unknown directive \"clutser\"; did you mean \"cluster\"?");
+    assert_rejected("cluster nodse=3", "line 2: unknown key \"nodse\"; did you mean \"nodes\"?");
+    assert_rejected("cluster application=none", "line 2: unknown key \"application\"; see docs/reference/scenarios.md");
     for key in ["implicit_commit", "index_exclusivity"] {
         let error = format!("line 2: the setting \"{key}\" no longer exists; remove it");
-        rejected(&format!("cluster {key}=on"), &error);
-        rejected(&format!("at 1ms change leader {key}=off"), &error);
+        assert_rejected(&format!("cluster {key}=on"), &error);
+        assert_rejected(&format!("at 1ms change leader {key}=off"), &error);
     }
-    rejected("at 1ms crahs n1 power", "line 2: unknown action \"crahs\"; did you mean \"crash\"?");
-    rejected("at 1ms crash n1 pwoer", "line 2: unknown kind of crash \"pwoer\"; did you mean \"power\"?");
-    rejected("when n1 sneds Prepare crash n1 power", "line 2: unknown event \"sneds\"; did you mean \"sends\"?");
-    rejected(
+    assert_rejected("at 1ms crahs n1 power", "line 2: unknown action \"crahs\"; did you mean \"crash\"?");
+    assert_rejected("at 1ms crash n1 pwoer", "line 2: unknown kind of crash \"pwoer\"; did you mean \"power\"?");
+    assert_rejected("when n1 sneds Prepare crash n1 power", "line 2: unknown event \"sneds\"; did you mean \"sends\"?");
+    assert_rejected(
         "when n1 sends prepar crash n1 power",
         "line 2: unknown kind of message \"prepar\"; did you mean \"Prepare\"?",
     );
-    rejected("at 1ms clgo n0>n1", "line 2: unknown action \"clgo\"; did you mean \"clog\"?");
-    rejected("at 1ms cut n0>n1 tmies=4", "line 2: unknown key \"tmies\"; did you mean \"times\"?");
-    rejected("order prioritise links step=1ms", "line 2: unknown order \"prioritise\"; did you mean \"priorities\"?");
-    rejected("order priorities lniks step=1ms", "line 2: unknown priority scope \"lniks\"; did you mean \"links\"?");
-    rejected("at 1ms c0 pu k v", "line 2: unknown command \"pu\"; did you mean \"put\"?");
-    rejected("expect violation agremeent", "line 2: unknown oracle \"agremeent\"; did you mean \"agreement\"?");
-    rejected("set dlay n0>n1 Accept 4ms", "line 2: unknown decision \"dlay\"; did you mean \"delay\"?");
+    assert_rejected("at 1ms clgo n0>n1", "line 2: unknown action \"clgo\"; did you mean \"clog\"?");
+    assert_rejected("at 1ms cut n0>n1 tmies=4", "line 2: unknown key \"tmies\"; did you mean \"times\"?");
+    assert_rejected(
+        "order prioritise links step=1ms",
+        "line 2: unknown order \"prioritise\"; did you mean \"priorities\"?",
+    );
+    assert_rejected(
+        "order priorities lniks step=1ms",
+        "line 2: unknown priority scope \"lniks\"; did you mean \"links\"?",
+    );
+    assert_rejected("at 1ms c0 pu k v", "line 2: unknown command \"pu\"; did you mean \"put\"?");
+    assert_rejected("expect violation agremeent", "line 2: unknown oracle \"agremeent\"; did you mean \"agreement\"?");
+    assert_rejected("set dlay n0>n1 Accept 4ms", "line 2: unknown decision \"dlay\"; did you mean \"delay\"?");
 }
 
 #[test]
 fn malformed_lines_are_rejected() {
-    rejected("cluster nodes=x", "line 2: nodes: \"x\" is not a whole number from 0 to 255");
-    rejected("cluster nodes=3 nodes=4", "line 2: nodes is set twice");
-    rejected("seed -1", "line 2: \"-1\" is not a seed: expected a whole number below 2^64, such as 42 or 0x51c3");
-    rejected("seed 1\nseed 2", "line 3: \"seed\" may occur only once, and is already in line 2");
-    rejected(
+    assert_rejected("cluster nodes=x", "line 2: nodes: \"x\" is not a whole number from 0 to 255");
+    assert_rejected("cluster nodes=3 nodes=4", "line 2: nodes is set twice");
+    assert_rejected(
+        "seed -1",
+        "line 2: \"-1\" is not a seed: expected a whole number below 2^64, such as 42 or 0x51c3",
+    );
+    assert_rejected("seed 1\nseed 2", "line 3: \"seed\" may occur only once, and is already in line 2");
+    assert_rejected(
         "at 5 heal",
         "line 2: \"5\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
     );
-    rejected("at 5ms", "line 2: expected an action, found the end of the line");
+    assert_rejected("at 5ms", "line 2: expected an action, found the end of the line");
     for timer in ["heartbeat", "scrub_pause", "clock_comparison"] {
-        rejected(&format!("cluster {timer}=1ns"), &format!("line 2: {timer}=1ns is shorter than 1ms"));
+        assert_rejected(&format!("cluster {timer}=1ns"), &format!("line 2: {timer}=1ns is shorter than 1ms"));
     }
-    rejected("c0 get k expect fail within=0s", "line 2: within=0s leaves no time for an answer");
-    rejected("crash n0 for=1s times=2", "line 2: this line cannot repeat; write it several times");
-    rejected("c0 lock \"\"", "line 2: a lock needs a name");
-    rejected("at 5ms heal now", "line 2: unexpected word: now");
-    rejected("at 5ms \"heal\"", "line 2: \"heal\" must not be quoted; expected an action");
-    rejected("network delay=5ms..1ms", "line 2: delay: the range 5ms..1ms begins above its end");
-    rejected("workload reads=30", "line 2: reads: \"30\" is not a percentage such as 30%");
-    rejected("at 1ms c0 put k \"v", "line 2: the quote \" is not closed");
-    rejected("at 1ms clog n0", "line 2: \"n0\" is not a link, such as n0>n1");
-    rejected("at 1ms cut for=1ms", "line 2: \"for=1ms\" is not a link, such as n0>n1");
-    rejected(
+    assert_rejected("c0 get k expect fail within=0s", "line 2: within=0s leaves no time for an answer");
+    assert_rejected("crash n0 for=1s times=2", "line 2: this line cannot repeat; write it several times");
+    assert_rejected("c0 lock \"\"", "line 2: a lock needs a name");
+    assert_rejected("at 5ms heal now", "line 2: unexpected word: now");
+    assert_rejected("at 5ms \"heal\"", "line 2: \"heal\" must not be quoted; expected an action");
+    assert_rejected("network delay=5ms..1ms", "line 2: delay: the range 5ms..1ms begins above its end");
+    assert_rejected("workload reads=30", "line 2: reads: \"30\" is not a percentage such as 30%");
+    assert_rejected("at 1ms c0 put k \"v", "line 2: the quote \" is not closed");
+    assert_rejected("at 1ms clog n0", "line 2: \"n0\" is not a link, such as n0>n1");
+    assert_rejected("at 1ms cut for=1ms", "line 2: \"for=1ms\" is not a link, such as n0>n1");
+    assert_rejected(
         "at 1ms reconfigure window=2",
         "line 2: expected until=EPOCH every=TIME, in this order and before the settings",
     );
-    rejected("at 1ms cut n0>n1 times=2", "line 2: times=K needs for=TIME, the duration of each repetition");
-    rejected(
+    assert_rejected("at 1ms cut n0>n1 times=2", "line 2: times=K needs for=TIME, the duration of each repetition");
+    assert_rejected(
         "at 1ms isolate n0 for=1ms gap=2ms",
         "line 2: gap=TIME is the pause between repetitions, so it needs times=K",
     );
-    rejected(
+    assert_rejected(
         "at 1ms jump n0 +2",
         "line 2: \"+2\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
     );
-    rejected(
+    assert_rejected(
         "order priorities links",
         "line 2: expected step=TIME, the difference in delay between adjacent priorities",
     );
-    rejected("after c0 heal", "line 2: \"c0\" is not an operation of a client, such as c0.1");
-    rejected("when n1 sends Prepare view=3 heal", "line 2: \"3\" is not a view, such as 3.n0, or 1:3.n0 in epoch 1");
-    rejected("set sync n1 lost", "line 2: expected nth=K after the node, to select its K-th disk operation");
-    rejected("ios-scenario 1", "line 2: \"ios-scenario 1\" must be the first directive, and occur only once");
+    assert_rejected("after c0 heal", "line 2: \"c0\" is not an operation of a client, such as c0.1");
+    assert_rejected(
+        "when n1 sends Prepare view=3 heal",
+        "line 2: \"3\" is not a view, such as 3.n0, or 1:3.n0 in epoch 1",
+    );
+    assert_rejected("set sync n1 lost", "line 2: expected nth=K after the node, to select its K-th disk operation");
+    assert_rejected("ios-scenario 1", "line 2: \"ios-scenario 1\" must be the first directive, and occur only once");
     assert_eq!(
         "ios-scenario 2".parse::<Scenario>().unwrap_err().to_string(),
         "line 1: format 2 is unknown; this program reads format 1"
@@ -280,83 +292,89 @@ fn malformed_lines_are_rejected() {
 
 #[test]
 fn contradictory_settings_are_rejected_at_their_line() {
-    rejected("cluster nodes=0", "line 2: nodes=0 is not within 1 to 16");
-    rejected(
+    assert_rejected("cluster nodes=0", "line 2: nodes=0 is not within 1 to 16");
+    assert_rejected(
         "cluster nodes=5 quorum=fixed:6",
         "line 2: quorum system fixed:6 of 5 members is impossible: no phase 2 quorum can have that many \
          members, so nothing could ever be chosen; K must be from 1 to 5",
     );
-    rejected("cluster heartbeat=0s", "line 2: option heartbeat: must be longer than zero");
-    rejected("cluster window=0", "line 2: window 0 is not within 1 to 4096");
-    rejected("network drop=1000001", "line 2: drop=1000001 is above 1000000; the unit is parts per million");
-    rejected("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
-    rejected("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas add up to more than 100%");
+    assert_rejected("cluster heartbeat=0s", "line 2: option heartbeat: must be longer than zero");
+    assert_rejected("cluster window=0", "line 2: window 0 is not within 1 to 4096");
+    assert_rejected("network drop=1000001", "line 2: drop=1000001 is above 1000000; the unit is parts per million");
+    assert_rejected("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
+    assert_rejected("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas add up to more than 100%");
 }
 
 #[test]
 fn impossible_plans_are_rejected_at_their_line() {
-    rejected("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");
-    rejected(
+    assert_rejected("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");
+    assert_rejected(
         "at 1ms c2 get k\ncluster clients=2",
         "line 2: there is no c2: the cluster has 2 clients, counted from c0",
     );
-    rejected(
+    assert_rejected(
         "at 1ms crash it power",
         "line 2: \"it\" names the node of a triggering event, so it needs \"when\" or \"before\"",
     );
-    rejected("at 3s heal\nrun 2s", "line 2: 3s is after the end of the run, 2s");
-    rejected("at 1ms partition n0 n1", "line 2: a partition needs at least two groups, as in n0 n1 | n2");
-    rejected("at 1ms partition n0 n1 | n1 n2", "line 2: n1 is in two groups");
-    rejected("at 1ms cut n0>n0", "line 2: n0 has no link to itself");
-    rejected("at 1ms clog n0>n1 n1>n0 n0>n1", "line 2: n0>n1 is listed twice");
-    rejected("at 1ms cut n0>n1 for=1ms times=1", "line 2: times=1 is not within 2 to 1000");
-    rejected(
+    assert_rejected("at 3s heal\nrun 2s", "line 2: 3s is after the end of the run, 2s");
+    assert_rejected("at 1ms partition n0 n1", "line 2: a partition needs at least two groups, as in n0 n1 | n2");
+    assert_rejected("at 1ms partition n0 n1 | n1 n2", "line 2: n1 is in two groups");
+    assert_rejected("at 1ms cut n0>n0", "line 2: n0 has no link to itself");
+    assert_rejected("at 1ms clog n0>n1 n1>n0 n0>n1", "line 2: n0>n1 is listed twice");
+    assert_rejected("at 1ms cut n0>n1 for=1ms times=1", "line 2: times=1 is not within 2 to 1000");
+    assert_rejected(
         "at 1ms cut n0>n1 for=0s times=2 gap=1ms",
         "line 2: a repeated fault needs for=TIME and gap=TIME above zero",
     );
-    rejected("at 1ms reconfigure until=1 every=0s", "line 2: every=0s is shorter than 1ms");
-    rejected(
+    assert_rejected("at 1ms reconfigure until=1 every=0s", "line 2: every=0s is shorter than 1ms");
+    assert_rejected(
         "at 1ms reconfigure until=0 every=1ms",
         "line 2: a cluster begins in epoch 0, so until must be at least 1",
     );
-    rejected("network queue=0", "line 2: queue=0 is not within 1 to 4096");
-    rejected("order slow-link n0>n7 1ms", "line 2: there is no n7: the cluster has 3 nodes, counted from n0");
-    rejected("order slow-link n0>n0 1ms", "line 2: n0 has no link to itself");
-    rejected(
+    assert_rejected("network queue=0", "line 2: queue=0 is not within 1 to 4096");
+    assert_rejected("order slow-link n0>n7 1ms", "line 2: there is no n7: the cluster has 3 nodes, counted from n0");
+    assert_rejected("order slow-link n0>n0 1ms", "line 2: n0 has no link to itself");
+    assert_rejected(
         "at 1ms rerank",
         "line 2: there are no priorities to change: this needs a line such as \"order priorities links step=20ms\"",
     );
-    rejected(
+    assert_rejected(
         "cluster lease=100ms/500ppm\nat 1ms jump n0 2s",
         "line 3: leases assume that clocks do not jump, so a jump needs lease=off or \"unsafe\"",
     );
-    rejected("at 1ms cut c0>c1", "line 2: clients have no links to each other, so there is no c0>c1");
-    rejected("when n0 leads nth=0 heal", "line 2: nth is counted from 1");
-    rejected("when n0 sends Response to=n1 heal", "line 2: to= and from= apply only to messages between members");
-    rejected(
+    assert_rejected("at 1ms cut c0>c1", "line 2: clients have no links to each other, so there is no c0>c1");
+    assert_rejected("when n0 leads nth=0 heal", "line 2: nth is counted from 1");
+    assert_rejected(
+        "when n0 sends Response to=n1 heal",
+        "line 2: to= and from= apply only to messages between members",
+    );
+    assert_rejected(
         "when n0 sends Request heal",
         "line 2: members receive Requests and send Responses, not the other way round",
     );
-    rejected(
+    assert_rejected(
         "at 1ms wipe n0\nliveness within=9s",
         "line 2: n0 cannot recover from a wipe, so it must not be a stable member (liveness core=...)",
     );
-    rejected(
+    assert_rejected(
         "disk beyond=on",
         "line 2: beyond=on allows more disk damage than the protocol survives, so it needs \"liveness off\"",
     );
-    rejected("at 1ms rot n0 identity index=1 bit", "line 2: an identity file has no index");
-    rejected("at 1ms skew n0 200000", "line 2: a clock's rate error is at most 100000 ppm, or 999000 with \"unsafe\"");
-    rejected(
+    assert_rejected("at 1ms rot n0 identity index=1 bit", "line 2: an identity file has no index");
+    assert_rejected(
+        "at 1ms skew n0 200000",
+        "line 2: a clock's rate error is at most 100000 ppm, or 999000 with \"unsafe\"",
+    );
+    assert_rejected(
         "liveness core=n0",
         "line 2: the stable members {n0} (liveness core=...) must contain a phase 1 and a phase 2 quorum",
     );
-    rejected("set drop n0>n9 any", "line 2: there is no n9: the cluster has 3 nodes, counted from n0");
-    rejected(
+    assert_rejected("set drop n0>n9 any", "line 2: there is no n9: the cluster has 3 nodes, counted from n0");
+    assert_rejected(
         "run 2h",
         "line 2: \"2h\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
     );
-    rejected("run 9999s", "line 2: 9999s exceeds the maximum for a time in a scenario, 3600s");
+    assert_rejected("run 9999s", "line 2: 9999s exceeds the maximum for a time in a scenario, 3600s");
 }
 
 #[test]
@@ -378,11 +396,11 @@ fn the_plan_implies_clients_length_and_stable_members() {
 #[test]
 fn workload_is_deterministic_and_within_bounds() {
     let workload = Workload { ops: 10, keys: 3, ..Workload::default() };
-    let choose = crate::choice::Chooser::new(5);
+    let chooser = crate::choice::Chooser::new(5);
     assert_eq!((0..3).map(|client| workload.operation_count(client, 3)).collect::<Vec<_>>(), [4, 3, 3]);
     assert_eq!(workload.operation_count(0, 0), 0);
-    let operations: Vec<Operation> = (1..=400).map(|number| workload.operation(choose, 1, number)).collect();
-    assert_eq!(operations[0], workload.operation(choose, 1, 1));
+    let operations: Vec<Operation> = (1..=400).map(|number| workload.operation(chooser, 1, number)).collect();
+    assert_eq!(operations[0], workload.operation(chooser, 1, 1));
     let count = |test: &dyn Fn(&StoreCommand) -> bool| {
         operations.iter().flat_map(|op| &op.commands).filter(|command| test(command)).count()
     };

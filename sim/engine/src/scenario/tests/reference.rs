@@ -47,14 +47,18 @@ fn settings<R: Record>(title: &str) -> String {
 }
 
 /// The settings in which a scenario differs from a real member, with the member's values.
-fn real_sizes() -> Vec<String> {
+fn settings_of_real_member() -> Vec<String> {
     Cluster { options: Options::default(), ..Cluster::default() }.settings()
 }
 
 #[test]
 fn a_scenario_without_settings_is_a_real_cluster_except_for_the_listed_sizes() {
-    assert!(real_sizes().iter().all(|setting| setting.starts_with("segment_")), "{:?}", real_sizes());
-    let Scenario { cluster, .. } = format!("cluster {}", real_sizes().join(" ")).parse().unwrap();
+    assert!(
+        settings_of_real_member().iter().all(|setting| setting.starts_with("segment_")),
+        "{:?}",
+        settings_of_real_member()
+    );
+    let Scenario { cluster, .. } = format!("cluster {}", settings_of_real_member().join(" ")).parse().unwrap();
     assert_eq!(cluster.options, Options::default());
     assert_eq!(cluster.client_options(), ClientOptions::default());
     let spec = ConfigurationSpec { members: cluster.members(), ..ConfigurationSpec::default() };
@@ -74,7 +78,10 @@ fn the_reference_is_up_to_date() {
         list("Events", EventKind::NAMES.iter().map(|entry| entry.1)),
         list("Messages", MessageKind::NAMES.iter().map(|entry| entry.1)),
         settings::<Cluster>("Cluster"),
-        list("These sizes of a real member would make runs slow, so the defaults above differ", real_sizes().iter()),
+        list(
+            "These sizes of a real member would make runs slow, so the defaults above differ",
+            settings_of_real_member().iter(),
+        ),
         settings::<Links>("Network"),
         settings::<Disk>("Disk"),
         settings::<Processor>("Processor"),

@@ -10,7 +10,7 @@
 
 use crate::{
     coverage::CoveragePoint,
-    describe::cited,
+    describe::format_for_violation,
     oracle::{Oracle, Violation},
     oracles::Event,
     store_model::State,
@@ -23,7 +23,7 @@ use iosdb_core::{
     backup::RestoredLeases,
     service::{Machine, Restorer},
 };
-use iosdb_store::archive::{Catalog, FollowError, Object, Plan, Replay, Uncovered, Until};
+use iosdb_store::archive::{ArchiveWriterError, Catalog, NotRestorable, Object, Plan, Replay, ReplayLimit};
 use std::collections::BTreeMap;
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -63,8 +63,8 @@ pub enum ArchiveEvent<'a> {
     Stored,
     Lost,
     /// The writer tells the cluster that the state at this steady time can be restored.
-    Reports(UnixTime),
-    Warns(&'a FollowError),
+    ReportedRestorable(UnixTime),
+    Warned(&'a ArchiveWriterError),
     Stopping,
     Stopped,
     /// An operator restores the archive to several points in time.
@@ -103,9 +103,11 @@ impl ArchiveCheck {
                     *latest = end.time.max(*latest);
                 }
             }
-            ArchiveEvent::Lost | ArchiveEvent::Warns(FollowError::Outrun(_)) => self.may_have_gaps = true,
-            ArchiveEvent::Warns(error) => return Err(Inconsistency(format!("the archive's follower says: {error}"))),
-            ArchiveEvent::Reports(time) => {
+            ArchiveEvent::Lost | ArchiveEvent::Warned(ArchiveWriterError::ChangesCompacted(_)) => {
+                self.may_have_gaps = true
+            }
+            ArchiveEvent::Warned(error) => return Err(Inconsistency(format!("the archive's follower says: {error}"))),
+            ArchiveEvent::ReportedRestorable(time) => {
                 let stored = self.restorable_range.map_or(UnixTime::UNKNOWN, |(_, latest)| latest);
                 audit::require(time <= stored, "the archive's follower reports more than it has stored")?;
             }
@@ -124,7 +126,7 @@ impl ArchiveCheck {
         let catalog = archive.catalog();
         let random = &mut Random::new(event.choose(), u8::MAX - 2, event.now.0 as u32);
         let states: Vec<&State> = check.states_during((Index::ZERO, check.last_index())).collect();
-        let oldest_kept = archive.keep_for.map(|duration| check.model.state().time() - duration);
+        let oldest_kept = archive.keep_for.map(|duration| check.model.state().steady_time() - duration);
         let last_segment = catalog.segments.last().filter(|_| self.restorable_range.is_some() && !self.may_have_gaps);
         let guaranteed_times = self.restorable_range.map(|(first, _)| first).max(oldest_kept)
             ..last_segment.map(|segment| segment.end.time);
@@ -133,15 +135,19 @@ impl ArchiveCheck {
             return Err(Inconsistency(format!("the archive has a gap from {gap}")));
         }
         for _ in 0..RESTORED_POINTS_IN_TIME {
-            let time = random.pick(&states).time();
-            let state = *states.iter().rfind(|state| state.time() <= time).expect("one state has this time");
-            let until = *random.pick(&[Until::Time(time), Until::Time(time), Until::Revision(state.revision)]);
+            let time = random.pick(&states).steady_time();
+            let state = *states.iter().rfind(|state| state.steady_time() <= time).expect("one state has this time");
+            let until = *random.pick(&[
+                ReplayLimit::Time(time),
+                ReplayLimit::Time(time),
+                ReplayLimit::Revision(state.revision),
+            ]);
             match catalog.plan(Some(until)) {
                 Ok(plan) => check_restore(event, archive, &plan, state)?,
                 Err(reason) if guaranteed_times.contains(&Some(time)) => {
-                    return Err(Inconsistency(format!("the archive lacks {}: {reason}", cited(&until))));
+                    return Err(Inconsistency(format!("the archive lacks {}: {reason}", format_for_violation(&until))));
                 }
-                Err(Uncovered::Gap(_)) => event.tally().coverage.insert(CoveragePoint::ArchiveGap),
+                Err(NotRestorable::Gap(_)) => event.tally().coverage.insert(CoveragePoint::ArchiveGap),
                 Err(_) => {}
             }
         }
@@ -154,18 +160,19 @@ impl ArchiveCheck {
 }
 
 fn check_restore(event: &Event<'_>, archive: &Archive, plan: &Plan, state: &State) -> AuditResult {
-    let inconsistency =
-        |problem: String| Inconsistency(format!("the archive is restored to {}, but {problem}", cited(&plan.until)));
+    let inconsistency = |problem: String| {
+        Inconsistency(format!("the archive is restored to {}, but {problem}", format_for_violation(&plan.until)))
+    };
     let restored = archive.replay(plan).ok_or_else(|| inconsistency("an object is refused".into()))?;
     let model = &event.model().model;
     let store = restored.service().store().expect("an archive holds a store");
     let difference = match plan.until {
-        Until::Time(_) => model.archived_difference(state, store),
+        ReplayLimit::Time(_) => model.archived_difference(state, store),
         // Leases and users can change without a new revision.
-        Until::Revision(revision) => (!model.has_keys_of(revision, store)).then(|| "its keys differ".into()),
+        ReplayLimit::Revision(revision) => (!model.has_keys_of(revision, store)).then(|| "its keys differ".into()),
     };
     difference.map(inconsistency).map_or(Ok(()), Err)?;
-    event.count(Oracle::Restore);
+    event.count_check(Oracle::Restore);
     if !plan.segments.is_empty() {
         event.tally().coverage.insert(CoveragePoint::ArchiveReplayed);
     }
@@ -177,7 +184,7 @@ mod tests {
     use super::*;
     use crate::oracles::{
         Kind,
-        fixture::{Fixture, violated},
+        fixture::{Fixture, violated_oracle_of},
     };
 
     #[test]
@@ -185,9 +192,12 @@ mod tests {
         let fixture = Fixture::new("");
         let archive = &Archive::default();
         let check = |archive_event| {
-            violated(ArchiveCheck::default().observe(&fixture.event(Kind::Workload), archive, archive_event))
+            violated_oracle_of(ArchiveCheck::default().observe(&fixture.event(Kind::Workload), archive, archive_event))
         };
-        assert_eq!(check(ArchiveEvent::Reports(UnixTime::UNKNOWN)), None);
-        assert_eq!([ArchiveEvent::Reports(UnixTime(1)), ArchiveEvent::Stopped].map(check), [Some(Oracle::Restore); 2]);
+        assert_eq!(check(ArchiveEvent::ReportedRestorable(UnixTime::UNKNOWN)), None);
+        assert_eq!(
+            [ArchiveEvent::ReportedRestorable(UnixTime(1)), ArchiveEvent::Stopped].map(check),
+            [Some(Oracle::Restore); 2]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The driver of the real [`ArchiveWriter`], which keeps an archive of the run's cluster, as `ios backup --follow` does.
+//! The driver of the real [`ArchiveWriter`], which keeps an archive of the run's cluster, as `ios backup --follow`
+//! does.
 //!
 //! The writer runs in the process of the first client, and sends its requests through that client. The simulated
 //! operator of the parent module copies the bases for it. With `archive_faults`, the writer also crashes without its
@@ -13,7 +14,7 @@ use super::{
 };
 use crate::{
     coverage::{CoveragePoint, sometimes},
-    oracles::wall_clocks::START,
+    oracles::wall_clocks::START_UNIX_NS,
     scenario::Target,
     system_under_test::Random,
     workloads::ARCHIVE_IDS,
@@ -27,7 +28,7 @@ use iosdb_core::{
 };
 use iosdb_store::{
     BackupFilter, Operation,
-    archive::{ArchiveWriter, BackupRequest, Done, FollowOptions, Object, Task, Verdict},
+    archive::{ArchiveOptions, ArchiveWriter, BackupRequest, Object, Task, TaskResult, Verdict},
     encode_list,
 };
 use std::{collections::BTreeMap, mem};
@@ -40,7 +41,7 @@ const BASE_TIMEOUTS: u64 = 2;
 #[derive(Debug)]
 pub struct Archiver {
     archive: Archive,
-    options: FollowOptions,
+    options: ArchiveOptions,
     writer: ArchiveWriter,
     random: Random,
     stage: Stage,
@@ -51,7 +52,7 @@ pub struct Archiver {
     orphaned_tasks: Vec<Task>,
     awaits_base: bool,
     /// The time in the last report that the cluster has acknowledged.
-    reported: UnixTime,
+    last_reported_time: UnixTime,
     /// The position in the stream at which the newest lost object ended.
     lost_position: u64,
 }
@@ -65,8 +66,8 @@ enum Stage {
     Stopped,
 }
 
-fn generate_options(random: &mut Random, step: Nanos, has_faults: bool) -> FollowOptions {
-    FollowOptions {
+fn generate_options(random: &mut Random, step: Nanos, has_faults: bool) -> ArchiveOptions {
+    ArchiveOptions {
         read_every: Nanos(step.0 / 2),
         segment_every: step.times(1 + random.below(4)),
         empty_segment_every: step.times(6),
@@ -76,12 +77,12 @@ fn generate_options(random: &mut Random, step: Nanos, has_faults: bool) -> Follo
         keep_for: *random.pick(&[None, Some(step.times(20))]),
         segment_bytes: *random.pick(&[100, 1000, 1 << 20]),
         queued_segments: *random.pick(&[1, 4]),
-        ..FollowOptions::default()
+        ..ArchiveOptions::default()
     }
 }
 
-fn new_writer(options: FollowOptions, archive: &Archive, now: Time) -> ArchiveWriter {
-    ArchiveWriter::new(options, archive.catalog(), now, UnixTime::from_nanos(START.0 + now.0))
+fn new_writer(options: ArchiveOptions, archive: &Archive, now: Time) -> ArchiveWriter {
+    ArchiveWriter::new(options, archive.catalog(), now, UnixTime::from_nanos(START_UNIX_NS.0 + now.0))
 }
 
 impl State {
@@ -114,7 +115,7 @@ impl Driver<'_> {
             return;
         }
         let options = match self.world.scenario.workload.has_bursts() {
-            true => FollowOptions::default(),
+            true => ArchiveOptions::default(),
             false => generate_options(&mut random, step, self.world.scenario.workload.archive_faults),
         };
         let archive = Archive { keep_for: options.keep_for, ..Archive::default() };
@@ -129,7 +130,7 @@ impl Driver<'_> {
             storage_tasks: Vec::new(),
             orphaned_tasks: Vec::new(),
             awaits_base: false,
-            reported: UnixTime::UNKNOWN,
+            last_reported_time: UnixTime::UNKNOWN,
             lost_position: 0,
         });
         self.world.schedule_step(self.world.now() + step, Poll { is_tick: true });
@@ -140,7 +141,7 @@ impl Driver<'_> {
     }
 
     /// Passes an event to the oracle, if the run has an archive.
-    pub(super) fn emit_archive(&mut self, archive_event: ArchiveEvent<'_>) {
+    pub(super) fn emit_archive_event(&mut self, archive_event: ArchiveEvent<'_>) {
         self.world.check(|State { archiver, archive_check, .. }, event| match archiver {
             Some(archiver) => archive_check.observe(event, &archiver.archive, archive_event),
             None => Ok(()),
@@ -149,7 +150,7 @@ impl Driver<'_> {
 
     fn trace_archiver(&mut self, text: impl FnOnce() -> String) {
         if self.world.is_traced() {
-            self.world.trace(TraceEvent::LockRequest { client: CLIENT, label: "archive", text: text() });
+            self.world.trace(TraceEvent::ClientActivity { client: CLIENT, label: "archive", text: text() });
         }
     }
 
@@ -178,7 +179,7 @@ impl Driver<'_> {
             self.inject_archive_faults();
             mem::take(&mut self.archiver().storage_tasks).into_iter().for_each(|task| self.begin_task(task));
         }
-        if now > self.state().copy.active_at + self.world.timeouts(BASE_TIMEOUTS)
+        if now > self.state().copy.active_at + self.world.election_timeouts(BASE_TIMEOUTS)
             && mem::take(&mut self.archiver().awaits_base)
         {
             self.finish_task(&Task::TakeBase, None);
@@ -197,8 +198,8 @@ impl Driver<'_> {
         // with permanent faults may never store a snapshot.
         let cannot_catch_up =
             state.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) || self.world.leader_may_be_cut_off();
-        let time = state.time();
-        let Archiver { stage, writer, archive, reported, lost_position, .. } = self.archiver();
+        let time = state.steady_time();
+        let Archiver { stage, writer, archive, last_reported_time: reported, lost_position, .. } = self.archiver();
         match *stage {
             _ if cannot_catch_up => *stage = Stage::Stopped,
             Stage::Following => *stage = Stage::CatchingUp(time),
@@ -208,11 +209,11 @@ impl Driver<'_> {
                 *stage = Stage::Stopping;
                 writer.drain();
                 self.trace_archiver(|| "asks the archive's follower to stop".into());
-                self.emit_archive(ArchiveEvent::Stopping);
+                self.emit_archive_event(ArchiveEvent::Stopping);
             }
             Stage::Stopping if writer.is_drained() => {
                 *stage = Stage::Stopped;
-                self.emit_archive(ArchiveEvent::Stopped);
+                self.emit_archive_event(ArchiveEvent::Stopped);
             }
             _ => {}
         }
@@ -229,13 +230,13 @@ impl Driver<'_> {
             self.perform_storage_task(&task);
         }
         if self.sample_archive_fault(50) && !self.archiver().archive.objects.is_empty() {
-            self.emit_archive(ArchiveEvent::Inspected);
+            self.emit_archive_event(ArchiveEvent::Inspected);
             let Archiver { archive, random, lost_position, .. } = self.archiver();
             let object = *random.pick(&Vec::from_iter(archive.objects.keys().copied()));
             archive.objects.remove(&object);
             *lost_position = object.end().position.max(*lost_position);
             self.trace_archiver(|| format!("loses {} from its archive", describe(object)));
-            self.emit_archive(ArchiveEvent::Lost);
+            self.emit_archive_event(ArchiveEvent::Lost);
         }
     }
 
@@ -260,7 +261,7 @@ impl Driver<'_> {
             Task::Write(request) => self.submit_for_archive(task, request, ExecutionMode::Write),
             Task::TakeBase => {
                 let members = self.world.scenario.cluster.members();
-                let leader = self.world.resolve(Target::Leader, None);
+                let leader = self.world.resolve_target(Target::Leader, None);
                 let any_member = *self.archiver().random.pick(&members);
                 let source = leader.filter(|_| !self.sample_archive_fault(2)).unwrap_or(any_member);
                 self.archiver().awaits_base = true;
@@ -275,19 +276,19 @@ impl Driver<'_> {
         }
     }
 
-    fn finish_task(&mut self, task: &Task, done: Option<Done>) {
+    fn finish_task(&mut self, task: &Task, done: Option<TaskResult>) {
         let now = self.world.now();
         let done = done.filter(|_| !self.sample_archive_fault(20));
         if let Err(error) = self.archiver().writer.finish(now, task, done) {
             self.trace_archiver(|| format!("warns: {error}"));
-            self.emit_archive(ArchiveEvent::Warns(&error));
+            self.emit_archive_event(ArchiveEvent::Warned(&error));
         }
         self.world.schedule_step(self.world.now(), Poll { is_tick: false });
     }
 
-    fn perform_storage_task(&mut self, task: &Task) -> Done {
+    fn perform_storage_task(&mut self, task: &Task) -> TaskResult {
         let objects = &mut self.archiver().archive.objects;
-        let mut done = Done::default();
+        let mut done = TaskResult::default();
         match task {
             Task::Store(object, content) => self.store_object(*object, (content.clone(), Index::ZERO)),
             Task::Verify(object) => {
@@ -306,7 +307,7 @@ impl Driver<'_> {
     fn store_object(&mut self, object: Object, content: (Bytes, Index)) {
         self.archiver().archive.objects.insert(object, content);
         self.trace_archiver(|| format!("archives {}", describe(object)));
-        self.emit_archive(ArchiveEvent::Stored);
+        self.emit_archive_event(ArchiveEvent::Stored);
     }
 
     /// Stores a verified copy of a snapshot as a base, if the writer is waiting for one.
@@ -322,12 +323,12 @@ impl Driver<'_> {
         }
         let Archive { objects, keep_for } = &self.archiver().archive;
         let listed = objects.keys().copied().filter(|_| keep_for.is_some()).collect();
-        self.finish_task(&Task::TakeBase, Some(Done { base, listed, ..Done::default() }));
+        self.finish_task(&Task::TakeBase, Some(TaskResult { base, listed_objects: listed, ..TaskResult::default() }));
     }
 
     fn submit_for_archive(&mut self, task: Task, request: BackupRequest, execution_mode: ExecutionMode) {
         if let BackupRequest::Report { time, .. } = request {
-            self.emit_archive(ArchiveEvent::Reports(time));
+            self.emit_archive_event(ArchiveEvent::ReportedRestorable(time));
         }
         let deadline = self.world.now() + self.world.scenario.cluster.client_deadline;
         let archiver = self.archiver();
@@ -348,9 +349,9 @@ impl Driver<'_> {
         let Some(task) = self.archiver().requests.remove(operation) else { return true };
         let reply = if let Outcome::Done { reply, .. } = outcome { Some(reply.clone()) } else { None };
         if let (Task::Write(BackupRequest::Report { time, .. }), Some(_)) = (&task, &reply) {
-            self.archiver().reported = *time;
+            self.archiver().last_reported_time = *time;
         }
-        self.finish_task(&task, reply.map(|reply| Done { reply: Some(reply), ..Done::default() }));
+        self.finish_task(&task, reply.map(|reply| TaskResult { reply: Some(reply), ..TaskResult::default() }));
         true
     }
 }

@@ -39,7 +39,7 @@ impl CopyCheck {
         stream: &[u8],
         blank: &Machine<AnyService>,
     ) -> Verdict {
-        event.count(Oracle::Restore);
+        event.count_check(Oracle::Restore);
         self.check_copy(event, snapshot, stream, blank)
             .or_else(|problem| event.violation(Oracle::Restore, format!("{id} at {}: {problem}", snapshot.meta.index)))
     }
@@ -161,14 +161,15 @@ mod tests {
     use super::*;
     use crate::oracles::{
         Kind,
-        fixture::{Fixture, violated},
+        fixture::{Fixture, violated_oracle_of},
     };
 
     #[test]
     fn a_backup_must_cover_what_was_chosen() {
         let fixture = Fixture::new("");
         let event = fixture.event(Kind::Workload);
-        let verdicts = [4, 5].map(|index| violated(CopyCheck.check_offer(&event, NodeId(0), Index(index), Index(5))));
+        let verdicts =
+            [4, 5].map(|index| violated_oracle_of(CopyCheck.check_offer(&event, NodeId(0), Index(index), Index(5))));
         assert_eq!(verdicts, [Some(Oracle::Restore), None]);
     }
 }

@@ -99,7 +99,7 @@ impl Workload for Backups {
     }
 
     fn finish(&self, world: &mut World) {
-        Driver { world }.emit_archive(ArchiveEvent::Inspected);
+        Driver { world }.emit_archive_event(ArchiveEvent::Inspected);
     }
 
     fn is_sending(&self, world: &World) -> bool {
@@ -188,7 +188,7 @@ impl Driver<'_> {
                     // throughput.
                     let is_slow =
                         self.world.scenario.disk.throughput > 0 || self.state().copy.retries > RETRIES_MAX * 3 / 4;
-                    let delay = if is_slow { self.world.timeouts(1) } else { RETRY_DELAY };
+                    let delay = if is_slow { self.world.election_timeouts(1) } else { RETRY_DELAY };
                     self.schedule_backup_request(node, delay, self.state().copy.snapshot_request());
                 }
                 return;

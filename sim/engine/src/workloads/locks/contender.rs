@@ -1,7 +1,7 @@
-//! An application that takes a lock the way an etcd client does: a [`LockRequest`] keeps a lease alive, and a [`Contender`]
-//! uses that lease to wait for the lock. The application makes the same reports as a [`LockRequest`] that takes the lock
-//! itself, so the same checks apply to both. After a timeout, it cancels the contender, and starts another one with
-//! the same lease.
+//! An application that takes a lock the way an etcd client does: a [`LockRequest`] keeps a lease alive, and a
+//! [`Contender`] uses that lease to wait for the lock. The application makes the same reports as a [`LockRequest`] that
+//! takes the lock itself, so the same checks apply to both. After a timeout, it cancels the contender, and starts
+//! another one with the same lease.
 
 use super::{ID_RANGE_SIZE, LOCK_NAME};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use iosdb_core::{
     client::{OperationId, WatchId},
 };
 use iosdb_store::recipes::{
-    Contender, ContenderState, Holding, LockRequest, Recipe, RecipeInput, RecipeOutput, Report,
+    Contender, ContenderState, LockOwnership, LockRequest, Recipe, RecipeInput, RecipeOutput, Report,
 };
 
 /// The requests and watches of contenders are numbered from here. The requests of the [`LockRequest`] that keeps the
@@ -23,7 +23,7 @@ const IDS_PER_CONTENDER: u64 = ID_RANGE_SIZE / 8;
 pub struct LeasedContender {
     lease: LockRequest,
     /// The last report of `lease`; `None` before the grant and after the lease has expired or was released.
-    holding: Option<Holding>,
+    holding: Option<LockOwnership>,
     /// Present once the lease is granted.
     contender: Option<Contender>,
     /// The offset that is added to the ids of the current contender.
@@ -37,7 +37,7 @@ pub struct LeasedContender {
     late_cleanup: Option<RecipeOutput>,
     /// When the application gives up waiting for the lock; [`Time::NEVER`] once it has the lock or has lost its lease.
     acquire_deadline: Time,
-    last_report: Option<Holding>,
+    last_report: Option<LockOwnership>,
 }
 
 impl LeasedContender {
@@ -58,7 +58,7 @@ impl LeasedContender {
 
     /// Starts a contender if that is due, and cancels the previous one.
     fn contend(&mut self, now: Time, out: &mut Vec<RecipeOutput>) {
-        let Some(&Holding { lease, .. }) = self.holding.as_ref().filter(|_| self.retry_at <= now) else { return };
+        let Some(&LockOwnership { lease, .. }) = self.holding.as_ref().filter(|_| self.retry_at <= now) else { return };
         if self.contender.is_some() {
             self.step_contender(now, RecipeInput::Release, out);
             if self.first_id == FIRST_CONTENDER_ID {
@@ -131,7 +131,7 @@ impl Recipe for LeasedContender {
         self.step_contender(now, for_contender, out);
         let state = self.contender.as_ref().map(Contender::state);
         if let (Some(ContenderState::Won(fence)), Some(holding)) = (state, &self.holding) {
-            let holding = Holding { fence: Some(fence.clone()), ..holding.clone() };
+            let holding = LockOwnership { fence: Some(fence.clone()), ..holding.clone() };
             self.acquire_deadline = Time::NEVER;
             self.retry_at = Time::NEVER;
             out.extend(self.late_cleanup.take());

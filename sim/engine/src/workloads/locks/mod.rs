@@ -16,7 +16,7 @@ use super::LOCK_CLIENT_IDS;
 use crate::{
     choice::Stream,
     coverage::{CoveragePoint, sometimes},
-    oracles::{Event, Kind, Verdict, WorkloadState, repairs::LEASE_MAX, waiters::ClientWaits},
+    oracles::{Event, Kind, Verdict, WorkloadState, repairs::LEASE_TTL_MAX, waiters::ClientWaits},
     scenario::{Action, LockRequestKind, Scenario},
     world::{
         Phase, World,
@@ -37,8 +37,8 @@ use iosdb_core::{
 use iosdb_store::{
     ExecutionError, List, Operation, Reply, Transaction, encode_list,
     recipes::{
-        End, Fence, Holding, LockRequest, LockRequestOptions, Observer, Recipe, RecipeInput, RecipeOutput, Report,
-        Target,
+        EndReason, Fence, LockOwnership, LockRequest, LockRequestOptions, Observer, Recipe, RecipeInput, RecipeOutput,
+        Report, Target,
     },
 };
 use oracle::{GUARDED_KEY, LOCK_NAME, LockEvent, LockLog, QUEUE_PREFIX, describe_leader, target_noun};
@@ -128,7 +128,7 @@ impl RunningRecipe {
 
     /// Passes an input to the recipe. Returns the outputs and, if a new timer is needed, its simulated time.
     fn step(&mut self, now: Time, input: RecipeInput) -> (Vec<RecipeOutput>, Option<Time>) {
-        let local_now = self.clock.at(now);
+        let local_now = self.clock.local_time_at(now);
         let mut outputs = Vec::new();
         if let RecipeInput::Outcome { request, .. } = &input {
             self.requests.on_outcome(*request);
@@ -142,7 +142,7 @@ impl RunningRecipe {
             "a recipe's deadline must be in the future, or its driver spins"
         );
         let timer = deadline.filter(|deadline| self.timer.replace(*deadline) != Some(*deadline));
-        (outputs, timer.map(|timer_deadline| self.clock.when(now, timer_deadline)))
+        (outputs, timer.map(|timer_deadline| self.clock.simulated_time_of(now, timer_deadline)))
     }
 }
 
@@ -159,7 +159,12 @@ impl WorkloadState for State {
     }
 
     fn add_waits(&self, event: &Event<'_>, client: u8, waits: &mut ClientWaits) {
-        self.clients[usize::from(client)].add_waits(client, &self.log, event.scenario.workload.claim.permits(), waits);
+        self.clients[usize::from(client)].add_waits(
+            client,
+            &self.log,
+            event.scenario.workload.lock_kind.permits(),
+            waits,
+        );
     }
 }
 
@@ -187,9 +192,9 @@ impl Workload for Locks {
         let mut driver = Driver { world };
         match event {
             WorldEvent::ClientStarted(client) => driver.start_recipes(client),
-            WorldEvent::ClientCloses(client) | WorldEvent::ClientStops(client) => driver.drop_recipes(client),
+            WorldEvent::ClientClosing(client) | WorldEvent::ClientExiting(client) => driver.drop_recipes(client),
             WorldEvent::WorkMustEnd => driver.release_lock_requests(),
-            WorldEvent::CalmBegan => driver.resume_lock_requests(),
+            WorldEvent::CalmPhaseBegan => driver.resume_lock_requests(),
             _ => {}
         }
     }
@@ -346,7 +351,7 @@ impl Driver<'_> {
             ClientOutput::Events { watch, payload, .. } if LOCK_CLIENT_IDS.contains(&watch.0) => {
                 (watch.0, RecipeInput::Events { watch: WatchId(watch.0 % ID_RANGE_SIZE), payload: payload.clone() })
             }
-            ClientOutput::WatchEnded { watch, why: reason } if LOCK_CLIENT_IDS.contains(&watch.0) => {
+            ClientOutput::WatchEnded { watch, reason } if LOCK_CLIENT_IDS.contains(&watch.0) => {
                 sometimes!(self.world.outcome, RecipeWatchCompacted, *reason != WatchEnd::Closed);
                 (watch.0, RecipeInput::WatchEnded { watch: WatchId(watch.0 % ID_RANGE_SIZE) })
             }
@@ -367,9 +372,9 @@ impl Driver<'_> {
             }
             LockStep::Begin => (self.new_lock_request(client_id), RecipeInput::Wake),
             LockStep::Input(id, input) => (id, input),
-            LockStep::Write(fence) => return self.write_guarded(client_id, &fence).into_iter().collect(),
+            LockStep::Write(fence) => return self.write_guarded_key(client_id, &fence).into_iter().collect(),
             LockStep::Compact => {
-                let compact = Operation::Compact { revision: self.world.change_log.latest() };
+                let compact = Operation::Compact { revision: self.world.change_log.latest_revision() };
                 return self.submit_write(client_id, encode_list(&[compact]).into()).into_iter().collect();
             }
             LockStep::LateWrite(payload) => return self.submit_write(client_id, payload).into_iter().collect(),
@@ -392,9 +397,13 @@ impl Driver<'_> {
             self.schedule_recipe_step(client_id, due_at.since(now), LockStep::Input(id, RecipeInput::Wake));
         }
         let perform = |output| match output {
-            RecipeOutput::Submit { request, execution_mode, payload, deadline } => {
-                self.submit_for_recipe(client_id, id + request.0, execution_mode, payload, clock.when(now, deadline))
-            }
+            RecipeOutput::Submit { request, execution_mode, payload, deadline } => self.submit_for_recipe(
+                client_id,
+                id + request.0,
+                execution_mode,
+                payload,
+                clock.simulated_time_of(now, deadline),
+            ),
             RecipeOutput::Watch { watch, payload, from } => {
                 Some(ClientInput::Watch { watch: WatchId(id + watch.0), payload, from })
             }
@@ -438,25 +447,25 @@ impl Driver<'_> {
             Nanos::secs(600)
         };
         let (ttl, hold_time) = match workload.lease {
-            Nanos::ZERO => (sample_duration(150, LEASE_MAX.0 / 1_000_000, 1), sample_duration(0, 300, 2)),
+            Nanos::ZERO => (sample_duration(150, LEASE_TTL_MAX.0 / 1_000_000, 1), sample_duration(0, 300, 2)),
             ttl => (ttl, self.world.scenario.run),
         };
-        let target = match workload.claim {
+        let target = match workload.lock_kind {
             LockRequestKind::Lock => Some(Target::lock(LOCK_NAME)),
             LockRequestKind::Election => Some(Target::election(LOCK_NAME, "0")),
             LockRequestKind::Semaphore(permits) => Some(Target::semaphore(LOCK_NAME, permits.into())),
             LockRequestKind::Lease | LockRequestKind::Contender => None,
         };
         let is_fast = choose.chance(250_000, Stream::LockRequest, &[rng_key[0]]);
-        let skew = i64::from(workload.claim_faults) * if is_fast { CLIENT_SKEW_PPM } else { -CLIENT_SKEW_PPM };
-        let acquire_deadline = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.world.now()) + timeout;
+        let skew = i64::from(workload.recipe_client_faults) * if is_fast { CLIENT_SKEW_PPM } else { -CLIENT_SKEW_PPM };
+        let acquire_deadline = Clock::new(Time::ZERO, Time::ZERO, skew).local_time_at(self.world.now()) + timeout;
         let recipe = LockRequest::new(
             LockRequestOptions { target, ttl, acquire_deadline },
             choose.u64(Stream::LockRequest, &rng_key),
         );
-        let running = match workload.claim {
+        let running = match workload.lock_kind {
             LockRequestKind::Contender => {
-                let timeout = if workload.claim_faults { sample_duration(10, 200, 3) } else { Nanos::FOREVER };
+                let timeout = if workload.recipe_client_faults { sample_duration(10, 200, 3) } else { Nanos::FOREVER };
                 RunningRecipe::new(LeasedContender::new(recipe, acquire_deadline, timeout), skew)
             }
             _ => RunningRecipe::new(recipe, skew),
@@ -479,7 +488,7 @@ impl Driver<'_> {
     ) -> Option<ClientInput> {
         let operation = OperationId(operation_id);
         let rng_key = [u64::from(client_id), operation_id, 0, 0, 0];
-        let has_faults = self.world.scenario.workload.claim_faults && self.world.phase == Phase::Safety;
+        let has_faults = self.world.scenario.workload.recipe_client_faults && self.world.phase == Phase::Safety;
         let deadline = match has_faults.then(|| self.world.choose.between(0, 7, Stream::LockRequest, &rng_key)) {
             Some(0) => {
                 let longest = self.world.scenario.client_network.delay.1.times(2);
@@ -493,7 +502,7 @@ impl Driver<'_> {
                 )
             }
             Some(1 | 2) if is_proclamation(&payload) => {
-                let outcome = Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Full { limit: 0 }) };
+                let outcome = Outcome::NotDone { reason: WhyNotDone::Refused(Rejection::Full { limit: 0 }) };
                 self.pass_to_recipe(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
@@ -503,7 +512,7 @@ impl Driver<'_> {
                 let delay =
                     self.world.choose.duration((Nanos::ZERO, Nanos::millis(200)), Stream::LockRequest, &rng_key[..4]);
                 self.schedule_recipe_step(client_id, delay, LockStep::LateWrite(payload));
-                let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
+                let outcome = Outcome::Unknown { reason: WhyUnknown::Deadline };
                 self.pass_to_recipe(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
@@ -524,23 +533,27 @@ impl Driver<'_> {
         let now = self.world.now();
         let is_ending = self.are_lock_requests_ending();
         self.world.outcome.coverage.record_variant(&report);
-        sometimes!(self.world.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
+        sometimes!(self.world.outcome, LockInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
-                self.on_held(client_id, id, Holding { until: clock.when(now, holding.until), ..holding });
+                self.on_lock_held(
+                    client_id,
+                    id,
+                    LockOwnership { until: clock.simulated_time_of(now, holding.until), ..holding },
+                );
             }
             Report::Ended(_) if id == OBSERVER_ID => {
                 self.recipes(client_id).observer = None;
                 self.notify_oracle(LockEvent::ObserverEnded(client_id));
             }
             Report::Ended(end) => {
-                sometimes!(self.world.outcome, ClaimLost, end == End::Lost);
-                sometimes!(self.world.outcome, ClaimGivenUp, end == End::TimedOut);
+                sometimes!(self.world.outcome, LockLost, end == EndReason::Lost);
+                sometimes!(self.world.outcome, LockWaitTimedOut, end == EndReason::TimedOut);
                 self.recipes(client_id)
                     .lock_request
                     .as_mut()
                     .expect("a recipe that is no observer is a claim")
-                    .ended_at = Some(clock.at(now));
+                    .ended_at = Some(clock.local_time_at(now));
                 self.stop_holding(client_id);
             }
             Report::Retrying { .. } => {
@@ -562,7 +575,7 @@ impl Driver<'_> {
                     format!("has proclaimed a value at revision {revision}")
                 });
             }
-            Report::NotProclaimed { .. } => self.world.outcome.coverage.insert(CoveragePoint::ProclamationRefused),
+            Report::NotProclaimed { .. } => self.world.outcome.coverage.insert(CoveragePoint::ProclamationRejected),
             Report::Leader(leader) => {
                 let leader = leader.as_ref();
                 if self.notify_oracle(LockEvent::LeaderObserved { client: client_id, leader }) {
@@ -575,10 +588,10 @@ impl Driver<'_> {
     }
 
     /// Called when the application learns that it holds the lock. `holding.until` is in simulated time.
-    fn on_held(&mut self, client_id: u8, id: u64, holding: Holding) {
+    fn on_lock_held(&mut self, client_id: u8, id: u64, holding: LockOwnership) {
         let workload = &self.world.scenario.workload;
-        let kind = workload.claim;
-        let should_compact = workload.claim_faults;
+        let kind = workload.lock_kind;
+        let should_compact = workload.recipe_client_faults;
         let exclusive_fence = holding.fence.clone().filter(|_| kind.permits() == 1);
         let fence = holding.fence.clone();
         let salt = holding.fence.as_ref().map_or(id, |fence| fence.token.0);
@@ -619,13 +632,13 @@ impl Driver<'_> {
     }
 
     /// Reports to the oracle that the client holds the lock. Returns whether the lock is newly acquired.
-    fn start_holding(&mut self, client_id: u8, holding: &Holding) -> bool {
+    fn start_holding(&mut self, client_id: u8, holding: &LockOwnership) -> bool {
         let is_new = self.state().log.holding(client_id).is_none_or(|before| before.fence != holding.fence);
         if self.notify_oracle(LockEvent::Held { client: client_id, holding })
             && is_new
             && let Some(Fence { token, .. }) = holding.fence
         {
-            let target_noun = target_noun(self.world.scenario.workload.claim);
+            let target_noun = target_noun(self.world.scenario.workload.lock_kind);
             self.world
                 .trace_client_action(client_id, "holds", || format!("gets {target_noun}, with the token {token}"));
         }
@@ -633,8 +646,8 @@ impl Driver<'_> {
     }
 
     fn stop_holding(&mut self, client_id: u8) {
-        if let Some(&Holding { fence: Some(Fence { token, .. }), .. }) = self.state().log.holding(client_id) {
-            let target_noun = target_noun(self.world.scenario.workload.claim);
+        if let Some(&LockOwnership { fence: Some(Fence { token, .. }), .. }) = self.state().log.holding(client_id) {
+            let target_noun = target_noun(self.world.scenario.workload.lock_kind);
             let text = || format!("knows that it does not hold {target_noun} with the token {token} any more");
             self.world.trace_client_action(client_id, "stops holding", text);
         }
@@ -654,7 +667,7 @@ impl Driver<'_> {
         let is_revoked = is_store_reply
             && lock_request
                 .ended_at
-                .is_some_and(|ended_at| lock_request.running.clock.at(now) < ended_at + lock_request.ttl);
+                .is_some_and(|ended_at| lock_request.running.clock.local_time_at(now) < ended_at + lock_request.ttl);
         if let Some(fence) = lock_request.fence.filter(|_| is_revoked) {
             self.notify_oracle(LockEvent::Released { client: client_id, fence: &fence });
         }
@@ -665,7 +678,7 @@ impl Driver<'_> {
 
     /// Builds the holder's write of its fencing token to [`GUARDED_KEY`]. If the workload uses `tokens`, the write
     /// takes effect only while the lock is still held.
-    fn write_guarded(&mut self, client_id: u8, fence: &Fence) -> Option<ClientInput> {
+    fn write_guarded_key(&mut self, client_id: u8, fence: &Fence) -> Option<ClientInput> {
         let token = fence.token.to_string();
         let put = Operation::put(GUARDED_KEY, token.as_bytes());
         let fenced = Transaction::default().when(fence.compare()).then(put);
@@ -725,7 +738,10 @@ fn is_final_rejection(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Done { reply, .. } => matches!(Reply::decode(reply), Ok(Reply::Rejected(ExecutionError::TooLarge))),
         _ => {
-            matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(_) | Rejection::Alarm(_)) })
+            matches!(
+                outcome,
+                Outcome::NotDone { reason: WhyNotDone::Refused(Rejection::Denied(_) | Rejection::Alarm(_)) }
+            )
         }
     }
 }

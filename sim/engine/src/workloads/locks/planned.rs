@@ -4,10 +4,10 @@ use super::{Driver, ID_RANGE_SIZE, LockStep, OBSERVER_ID, RunningRecipe};
 use crate::{
     choice::Stream,
     oracle::Oracle,
-    scenario::{assertion::Expected, operation::LockAction, tokens::token_of},
+    scenario::{assertion::Expected, operation::LockAction, tokens::format_token},
 };
 use iosdb_core::{Nanos, Time};
-use iosdb_store::recipes::{End, LockRequest, LockRequestOptions, RecipeInput, RecipeOutput, Report, Target};
+use iosdb_store::recipes::{EndReason, LockRequest, LockRequestOptions, RecipeInput, RecipeOutput, Report, Target};
 use std::mem;
 
 /// The start of the id range for the first line of the plan.
@@ -42,17 +42,18 @@ impl Driver<'_> {
                 let options = LockRequestOptions { target: Some(Target::lock(name.clone())), ttl, acquire_deadline };
                 let running =
                     RunningRecipe::new(LockRequest::new(options, self.world.choose.u64(Stream::LockRequest, &[id])), 0);
-                let state = State::Acquiring { operation: self.world.begin_unrecorded(line, client, request, false) };
+                let state =
+                    State::Acquiring { operation: self.world.begin_unrecorded_operation(line, client, request, false) };
                 self.recipes(client).planned.insert(id, PlannedLock { running, name, state });
                 self.schedule_recipe_step(client, Nanos::ZERO, LockStep::Input(id, RecipeInput::Wake));
             }
             (None, Some((id, State::Held { .. }))) => {
-                let operation = self.world.begin_unrecorded(line, client, request, false);
+                let operation = self.world.begin_unrecorded_operation(line, client, request, false);
                 self.planned_lock(client, id).state = State::Releasing { operation };
                 self.schedule_recipe_step(client, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
             }
             (None, Some(_)) => {
-                let operation = self.world.begin_unrecorded(line, client, request, false);
+                let operation = self.world.begin_unrecorded_operation(line, client, request, false);
                 self.end_lock_operation(client, operation, Some("the client does not hold the lock"));
             }
             _ => return false,
@@ -66,13 +67,13 @@ impl Driver<'_> {
 
     fn end_lock_operation(&mut self, client: u8, number: u32, failure: Option<&str>) {
         let result = if failure.is_some() { Expected::NotDone } else { Expected::Ok };
-        self.world.end_unrecorded(client, number, &result.into(), failure.unwrap_or("done").into());
+        self.world.end_unrecorded_operation(client, number, &result.into(), failure.unwrap_or("done").into());
     }
 
     pub(super) fn on_planned_lock_output(&mut self, client: u8, id: u64, output: RecipeOutput, is_store_reply: bool) {
         let lock = self.planned_lock(client, id);
         let before = lock.state;
-        let name = token_of(&lock.name);
+        let name = format_token(&lock.name);
         match (output, before) {
             (RecipeOutput::Finished, State::Releasing { operation }) => {
                 lock.state = State::Ended;
@@ -91,7 +92,8 @@ impl Driver<'_> {
             }
             (RecipeOutput::Report(Report::Ended(end)), State::Acquiring { operation }) => {
                 lock.state = State::Ended;
-                let reason = if let End::Failed(message) = &end { message } else { "the client gives up waiting" };
+                let reason =
+                    if let EndReason::Failed(message) = &end { message } else { "the client gives up waiting" };
                 self.end_lock_operation(client, operation, Some(reason));
             }
             (RecipeOutput::Report(Report::Ended(_)), _) => {
@@ -105,7 +107,7 @@ impl Driver<'_> {
     fn check_single_holder(&mut self, name: &str) {
         self.world.outcome.checks.count(Oracle::Lock);
         let is_held = |lock: &PlannedLock| {
-            token_of(&lock.name) == name && matches!(lock.state, State::Held { until } if until > self.world.now())
+            format_token(&lock.name) == name && matches!(lock.state, State::Held { until } if until > self.world.now())
         };
         let holders =
             self.state().clients.iter().enumerate().filter(|(_, recipes)| recipes.planned.values().any(is_held));

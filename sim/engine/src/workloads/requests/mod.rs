@@ -31,7 +31,7 @@ use iosdb_core::{
 };
 use iosdb_store::{Keys, Operation, OperationReply, Range, Reply, WorkLimits, encode_list};
 use undo::UndoClient;
-use undo_oracle::Undos;
+use undo_oracle::UndoCheck;
 
 /// The key prefix of the accounts. Their values are numbers.
 const ACCOUNT_PREFIX: &[u8] = b"account/";
@@ -60,12 +60,12 @@ pub struct Requests;
 
 struct State {
     clients: Vec<StoreClient>,
-    undos: Undos,
+    undo_check: UndoCheck,
 }
 
 impl WorkloadState for State {
     fn observe(&mut self, event: &Event<'_>) -> Verdict {
-        self.undos.observe(event)
+        self.undo_check.observe(event)
     }
 }
 
@@ -84,14 +84,14 @@ impl Workload for Requests {
             return None;
         }
         let clients = vec![StoreClient::default(); scenario.cluster.clients.into()];
-        Some(Box::new(State { clients, undos: Undos::default() }))
+        Some(Box::new(State { clients, undo_check: UndoCheck::default() }))
     }
 
     fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
         let mut driver = Driver { world };
         match event {
             WorldEvent::ClientStarted(client) => driver.schedule_store_request(client),
-            WorldEvent::ResponseArrives { client, connection } => driver.announce_response(client, connection),
+            WorldEvent::ResponseArriving { client, connection } => driver.announce_response(client, connection),
             _ => {}
         }
     }
@@ -172,8 +172,11 @@ impl Driver<'_> {
         let number = client.requests_begun;
         if number <= requests_max * bursts + client.undo_client.request_count {
             let pause_max = if client.undo_client.is_busy() { Nanos::ZERO } else { pause_max };
-            let pause =
-                self.world.choose.duration((Nanos::ZERO, pause_max), Stream::Transfer, &[u64::from(client_id), number]);
+            let pause = self.world.choose.duration(
+                (Nanos::ZERO, pause_max),
+                Stream::BankTransfer,
+                &[u64::from(client_id), number],
+            );
             let due_at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
             self.world.schedule_step(due_at, NextRequest { process: self.world.client_process(client_id) });
         }
@@ -231,10 +234,11 @@ impl Driver<'_> {
     }
 
     fn bank_request(&mut self, client_id: u8) -> Vec<u8> {
-        let latest = self.world.change_log.latest();
+        let latest = self.world.change_log.latest_revision();
         let choose = self.world.choose;
         let StoreClient { requests_begun: number, pair_lease: lease, .. } = self.client(client_id);
-        let sample = |low, high, salt| choose.between(low, high, Stream::Transfer, &[client_id.into(), *number, salt]);
+        let sample =
+            |low, high, salt| choose.between(low, high, Stream::BankTransfer, &[client_id.into(), *number, salt]);
         let [from, to] =
             [0, sample(1, 3, 0)].map(|shift| format!("account/{}", (sample(0, 3, 1) + shift) % 4).into_bytes());
         let amount = sample(1, 100, 2) as i64;
@@ -283,8 +287,8 @@ impl Driver<'_> {
         self.on_undo_outcome(client_id, id - FIRST_ID, outcome);
         if let Outcome::Done { .. } = outcome {
             let is_random = self.sends_random_requests(client_id);
-            sometimes!(self.world.outcome, RandomAnswered, is_random);
-            sometimes!(self.world.outcome, BankAnswered, self.is_bank_request(client_id, id - FIRST_ID));
+            sometimes!(self.world.outcome, RandomClientReplied, is_random);
+            sometimes!(self.world.outcome, BankClientReplied, self.is_bank_request(client_id, id - FIRST_ID));
             sometimes!(
                 self.world.outcome,
                 Authenticated,

@@ -53,7 +53,7 @@ impl Undo {
     }
 
     /// Builds an interfering request, which changes a key that the undo is about to write.
-    fn interference(&self, random: &mut Random) -> Option<Bytes> {
+    fn interfering_request(&self, random: &mut Random) -> Option<Bytes> {
         self.applier.request()?;
         let key = self.applier.steps().find(|step| step.action.writes())?.key;
         let operations = [Operation::AllowRewrites, Operation::put(key, b"newer"), Operation::delete(key)];
@@ -87,7 +87,7 @@ impl Driver<'_> {
             return (random.below(16) == 0).then(|| encode_list(&[listing]).into());
         };
         client.request_count += 1;
-        if let Some(request) = undo.interference(&mut random).filter(|_| random.below(4) == 0) {
+        if let Some(request) = undo.interfering_request(&mut random).filter(|_| random.below(4) == 0) {
             return Some(request);
         }
         let Some((_, request)) = undo.applier.request() else {
@@ -99,7 +99,7 @@ impl Driver<'_> {
             undo.awaited_request = number;
         }
         let scope = undo.planner.scope();
-        self.world.check(|state: &mut State, event| state.undos.on_request(event, &request, scope));
+        self.world.check(|state: &mut State, event| state.undo_check.on_request(event, &request, scope));
         Some(request)
     }
 
@@ -112,7 +112,7 @@ impl Driver<'_> {
             Outcome::Done { revision, reply } => {
                 undo.planner.on_reply(*revision, reply).map(|page| undo.applier = Applier::new(&page))
             }
-            Outcome::NotDone { why: WhyNotDone::Refused(_) } => return,
+            Outcome::NotDone { reason: WhyNotDone::Refused(_) } => return,
             Outcome::NotDone { .. } | Outcome::Unknown { .. } => Ok(()),
         };
         let is_page_done = undo.applier.request().is_none();
@@ -120,7 +120,7 @@ impl Driver<'_> {
             self.world.outcome.coverage.insert(CoveragePoint::UndoApplied);
             for step in undo.applier.steps() {
                 self.world.check(|state: &mut State, event| {
-                    state.undos.check_reported_step(event, &step, undo.planner.scope())
+                    state.undo_check.check_reported_step(event, &step, undo.planner.scope())
                 });
             }
         }

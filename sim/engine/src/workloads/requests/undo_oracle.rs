@@ -6,7 +6,7 @@
 
 use crate::{
     coverage::{CoveragePoint, sometimes},
-    describe::cited,
+    describe::format_for_violation,
     oracle::Oracle,
     oracles::{Event, Kind, Verdict, model_check::Execution},
     store_model::{Change, StoreModel},
@@ -17,12 +17,12 @@ use iosdb_store::undo::{Action, Scope, Step};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub struct Undos {
+pub struct UndoCheck {
     /// For the payload of each request that belongs to an undo: the scope of that undo.
     scopes: BTreeMap<Bytes, Scope>,
 }
 
-impl Undos {
+impl UndoCheck {
     /// Records that a client sends a request of an undo.
     pub fn on_request(&mut self, event: &Event<'_>, request: &Bytes, scope: Scope) -> Verdict {
         let is_repeated = self.scopes.insert(request.clone(), scope).is_some();
@@ -56,7 +56,7 @@ impl Undos {
             }
             _ => return Ok(()),
         };
-        event.count(Oracle::Undo);
+        event.count_check(Oracle::Undo);
         if !is_report_correct {
             let action = step.action.name();
             let key = step.key.escape_ascii();
@@ -81,7 +81,7 @@ fn check_writes(
         let earlier: Vec<&Change> = earlier.filter(|change| change.after.key == write.after.key).collect();
         let last_change_until = |end: Revision| earlier.iter().copied().rfind(|change| change.revision <= end);
         let fail = |problem: &str| {
-            Err(format!("an undo {problem}: \"{}\", {}", write.after.key.escape_ascii(), cited(&scope)))
+            Err(format!("an undo {problem}: \"{}\", {}", write.after.key.escape_ascii(), format_for_violation(&scope)))
         };
         // The store cannot know of a key that was deleted before the oldest revision in the history.
         if earlier

@@ -11,7 +11,7 @@ use crate::{
     oracles::callers::{ROLES, TENANTS, user_of},
     store_model::Users,
     system_under_test::Random,
-    world::logins::SETUP,
+    world::logins::AUTH_SETUP_REQUESTS,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -44,7 +44,7 @@ const LOW_LIMITS: UserLimits =
     UserLimits { requests_per_second: NonZeroU32::new(4), watches: NonZeroU32::new(1), leases: NonZeroU32::new(1) };
 /// Prefixes of the keys of random requests. The first contains the others.
 const QUOTA_PREFIXES: [&[u8]; 3] = [b"~", b"~a", b"~b"];
-/// The requests that the administrator sends after [`SETUP`] in a run with `user_limits`.
+/// The requests that the administrator sends after [`AUTH_SETUP_REQUESTS`] in a run with `user_limits`.
 const LIMITS_SETUP: [AuthRequest<'_>; 7] = [
     AuthRequest::SetTokenTtl(Nanos::secs(2)),
     AuthRequest::SetQuota { prefix: b"~a", limit: Some(300) },
@@ -134,7 +134,7 @@ fn limits_request(random: &mut Random) -> Bytes {
 /// Like [`random_request`], but with more reads, requests of the setup, and invalid ones.
 pub fn any_request(users: &Users, random: &mut Random) -> Bytes {
     match random.below(16) {
-        0..4 => random.pick(&SETUP).to_bytes(),
+        0..4 => random.pick(&AUTH_SETUP_REQUESTS).to_bytes(),
         4 => AuthRequest::AddRole { name: "ios:monitor" }.to_bytes(),
         5 => AuthRequest::GrantPermission { role: "a", key: b"k", end: b"k", allow: Allow::Read }.to_bytes(),
         6..9 => {
@@ -159,7 +159,7 @@ impl Driver<'_> {
             }
         }
         if client_id == 0 {
-            return match SETUP.iter().find(|request| is_still_needed(&users, request)) {
+            return match AUTH_SETUP_REQUESTS.iter().find(|request| is_still_needed(&users, request)) {
                 Some(request) if !users.status.is_enabled || random.below(2) == 0 => Some(request.to_bytes()),
                 _ => (random.below(2) == 0).then(|| random_request(&users, random)),
             };

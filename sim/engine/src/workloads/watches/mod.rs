@@ -64,7 +64,7 @@ impl WorkloadState for State {
 
     fn add_waits(&self, event: &Event<'_>, client: u8, waits: &mut ClientWaits) {
         waits.has_waiter |= self.check.has_watch(client);
-        let lagging = self.check.lagging(client, event.model());
+        let lagging = self.check.lagging_watches(client, event.model());
         waits.waiters.extend(lagging.map(|(watch, next)| Waiter::Watch { watch, next }));
     }
 }
@@ -89,7 +89,9 @@ impl Workload for Watches {
     fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
         match event {
             WorldEvent::ClientStarted(client) => Driver { world }.begin_watches(client),
-            WorldEvent::ClientStops(client) => world.state_mut::<State>().clients[usize::from(client)].watches.clear(),
+            WorldEvent::ClientExiting(client) => {
+                world.state_mut::<State>().clients[usize::from(client)].watches.clear()
+            }
             _ => {}
         }
     }
@@ -105,7 +107,7 @@ impl Workload for Watches {
             ClientOutput::Events { watch, next, payload } if watch.0 < LOCK_CLIENT_IDS.start => {
                 driver.on_events(client, *watch, *next, payload);
             }
-            ClientOutput::WatchEnded { watch, why: reason } if watch.0 < LOCK_CLIENT_IDS.start => {
+            ClientOutput::WatchEnded { watch, reason } if watch.0 < LOCK_CLIENT_IDS.start => {
                 driver.on_watch_ended(client, *watch, reason)
             }
             _ => return false,
@@ -117,12 +119,12 @@ impl Workload for Watches {
         !world.state::<State>().clients[usize::from(client)].watches.is_empty()
     }
 
-    fn watched(&self, world: &World, line: usize) -> Option<Observed> {
+    fn observed_watch_output(&self, world: &World, line: usize) -> Option<Observed> {
         world.state::<State>().planned.values().find(|watch| watch.line == line).map(PlannedWatch::observed)
     }
 
     fn has_lagging_watch(&self, world: &World, client: u8) -> bool {
-        world.state::<State>().check.lagging(client, &world.oracles.model).next().is_some()
+        world.state::<State>().check.lagging_watches(client, &world.oracles.model).next().is_some()
     }
 }
 

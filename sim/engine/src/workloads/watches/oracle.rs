@@ -6,7 +6,7 @@
 //! report goes beyond an undelivered event.
 
 use crate::{
-    describe::cited,
+    describe::format_for_violation,
     oracle::Oracle,
     oracles::{Event, Verdict, model_check::ModelCheck},
     outcome::Counter,
@@ -77,9 +77,9 @@ impl WatchCheck {
         next: Revision,
         payload: &Bytes,
     ) -> Verdict {
-        event.count(Oracle::Watch);
+        event.count_check(Oracle::Watch);
         let Some(SimWatch { request, next: expected_next }) = self.0[usize::from(client_id)].get_mut(&watch) else {
-            let text = format!("c{client_id} gets events of {}, which it has ended", cited(&watch));
+            let text = format!("c{client_id} gets events of {}, which it has ended", format_for_violation(&watch));
             return event.violation(Oracle::Watch, text);
         };
         let from = std::mem::replace(expected_next, next);
@@ -90,8 +90,8 @@ impl WatchCheck {
         if received != expected || next < from {
             let text = format!(
                 "c{client_id} gets {} for the revisions from {from} to {next}; expected {}",
-                cited(&received),
-                cited(&expected)
+                format_for_violation(&received),
+                format_for_violation(&expected)
             );
             return event.violation(Oracle::Watch, text);
         }
@@ -133,7 +133,7 @@ impl WatchCheck {
     }
 
     /// The watches of a client that have not yet received all their events, each with its next revision.
-    pub fn lagging(&self, client_id: u8, model: &ModelCheck) -> impl Iterator<Item = (WatchId, Revision)> {
+    pub fn lagging_watches(&self, client_id: u8, model: &ModelCheck) -> impl Iterator<Item = (WatchId, Revision)> {
         let is_lagging = |watch: &SimWatch| {
             let filter = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
             // A watch with the flag `stale` never counts as lagging: its member may stay partitioned forever.
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
     use crate::oracles::{
         Kind,
-        fixture::{Fixture, violated},
+        fixture::{Fixture, violated_oracle_of},
     };
     use iosdb_core::{Index, LeaseId};
     use iosdb_store::{Event, Keys, Metadata, Operation, Pair, encode_list};
@@ -203,7 +203,7 @@ mod tests {
 
     fn violated_oracle(responses: Responses<'_>) -> Option<Oracle> {
         let (fixture, mut watches, watch) = with_watch();
-        violated(responses.iter().try_for_each(|(events, next)| {
+        violated_oracle_of(responses.iter().try_for_each(|(events, next)| {
             let next = Revision(*next);
             let payload = &encode_list(events).into();
             watches.observe(&fixture.event(Kind::Workload), WatchEvent::Replied { client: 0, watch, next, payload })
@@ -235,7 +235,7 @@ mod tests {
             let (fixture, mut watches, watch) = with_watch();
             let reason = &WatchEnd::Rejected(Rejection::Compacted { oldest: Revision(oldest) });
             let ended = WatchEvent::Ended { client: 0, watch, reason, may_be_denied: false };
-            assert_eq!(violated(watches.observe(&fixture.event(Kind::Workload), ended)), expected);
+            assert_eq!(violated_oracle_of(watches.observe(&fixture.event(Kind::Workload), ended)), expected);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! One simulated file: durable bytes, unsynced writes, and the effect of a power loss on them.
 
-use super::{CrashCorruption, Persistence, SECTOR, UnsyncedWrite};
+use super::{CrashCorruption, Persistence, SECTOR_BYTES, UnsyncedWrite};
 use crate::world::extents::Extents;
 use bytes::Bytes;
 use iosdb_core::FileId;
@@ -38,7 +38,7 @@ pub(super) struct File {
     pub(super) durable_bytes: Extents,
     /// An earlier version of `durable_bytes`, and the number of syncs so far. The version is saved whenever that number
     /// reaches a power of two.
-    pub(super) earlier: (Extents, u32),
+    pub(super) earlier_version: (Extents, u32),
     pub(super) unsynced: Vec<CachedWrite>,
     /// Unreadable ranges, as start and end offsets.
     pub(super) unreadable: Vec<(u64, u64)>,
@@ -48,9 +48,9 @@ impl File {
     /// Makes the cached writes durable. A cached write whose sync has failed stays unsynced, unless one of `writes`
     /// overlaps it. `writes` are the new writes, which the caller stores afterwards.
     pub(super) fn sync(&mut self, writes: &[(u64, Bytes)]) {
-        self.earlier.1 += 1;
-        if self.earlier.1.is_power_of_two() {
-            self.earlier.0 = self.durable_bytes.clone();
+        self.earlier_version.1 += 1;
+        if self.earlier_version.1.is_power_of_two() {
+            self.earlier_version.0 = self.durable_bytes.clone();
         }
         for write in std::mem::take(&mut self.unsynced) {
             let end = write.offset + write.bytes.len() as u64;
@@ -58,7 +58,7 @@ impl File {
             if write.has_failed_sync && !writes.iter().any(overlaps) {
                 self.unsynced.push(write);
             } else {
-                self.store(write.offset, write.bytes);
+                self.write_durable(write.offset, write.bytes);
             }
         }
     }
@@ -81,11 +81,11 @@ impl File {
                 Persistence::Kept => {
                     crash_corruption.reordered |= lost_earlier;
                     crash_corruption.kept += 1;
-                    self.store(write.offset, write.bytes);
+                    self.write_durable(write.offset, write.bytes);
                 }
                 Persistence::Torn(bits) => {
                     crash_corruption.torn += 1;
-                    self.tear(write.offset, &write.bytes, bits);
+                    self.write_torn(write.offset, &write.bytes, bits);
                 }
             }
         }
@@ -113,18 +113,18 @@ impl File {
     }
 
     /// Keeps part of a write: a prefix of its bytes, or any subset of its sectors. The random `bits` select the part.
-    fn tear(&mut self, offset: u64, bytes: &Bytes, bits: u64) {
+    fn write_torn(&mut self, offset: u64, bytes: &Bytes, bits: u64) {
         if bits & 1 == 0 {
             let length = (bits >> 1) % (bytes.len() as u64 + 1);
-            return self.store(offset, bytes.slice(..length as usize));
+            return self.write_durable(offset, bytes.slice(..length as usize));
         }
         let end = offset + bytes.len() as u64;
         let mut position = offset;
         let mut nth_sector = 1;
         while position < end {
-            let next = ((position / SECTOR + 1) * SECTOR).min(end);
+            let next = ((position / SECTOR_BYTES + 1) * SECTOR_BYTES).min(end);
             if bits >> (nth_sector % 63 + 1) & 1 == 1 {
-                self.store(position, bytes.slice((position - offset) as usize..(next - offset) as usize));
+                self.write_durable(position, bytes.slice((position - offset) as usize..(next - offset) as usize));
             }
             position = next;
             nth_sector += 1;
@@ -137,15 +137,15 @@ impl File {
     }
 
     /// Makes bytes durable. A write beyond the end extends the file, as `pwrite` does.
-    pub(super) fn store(&mut self, offset: u64, bytes: Bytes) {
+    pub(super) fn write_durable(&mut self, offset: u64, bytes: Bytes) {
         let end = offset + bytes.len() as u64;
         self.size = self.size.max(end);
         self.durable_bytes.write(offset, bytes);
         if !self.unreadable.is_empty() {
             // Writing any part of a sector makes the whole sector readable again, because the page cache supplies the
             // rest.
-            let first = offset / SECTOR * SECTOR;
-            let last = end.next_multiple_of(SECTOR);
+            let first = offset / SECTOR_BYTES * SECTOR_BYTES;
+            let last = end.next_multiple_of(SECTOR_BYTES);
             let outside_write = |(from, to): (u64, u64)| [(from, to.min(first)), (from.max(last), to)];
             let unreadable = self.unreadable.drain(..).flat_map(outside_write).filter(|(from, to)| from < to).collect();
             self.unreadable = unreadable;

@@ -31,7 +31,7 @@ use file::{CachedWrite, DirEntry, File};
 use iosdb_core::{DiskAction, DiskError, FileId, Nanos, OpId, ReadDisk};
 
 /// A disk writes whole sectors, so writes tear at sector boundaries.
-pub const SECTOR: u64 = 512;
+pub const SECTOR_BYTES: u64 = 512;
 
 /// The effect of a power loss on one unsynced write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,7 +89,7 @@ pub struct SimDisk {
     /// In order of submission.
     pending: Vec<PendingOp>,
     /// The number of operations so far in this run.
-    operations: u32,
+    operation_count: u32,
     /// While the disk lies: its contents when the lie began.
     before_lie: Option<Vec<File>>,
     /// The latest copy of the disk's contents, taken by `copy`.
@@ -101,7 +101,7 @@ impl SimDisk {
     pub fn clear(&mut self) {
         self.wipe();
         self.copy = None;
-        self.operations = 0;
+        self.operation_count = 0;
     }
 
     /// Erases the whole disk. The node must be down.
@@ -131,33 +131,39 @@ impl SimDisk {
     }
 
     /// Copies everything that a reader sees, including unsynced writes.
-    pub fn copy(&mut self) {
+    pub fn save_copy(&mut self) {
         let mut files = self.files.clone();
         files.retain(|file| !matches!(file.entry, DirEntry::Removed { .. }));
         for file in &mut files {
             file.entry = DirEntry::Durable;
             for write in std::mem::take(&mut file.unsynced) {
-                file.store(write.offset, write.bytes);
+                file.write_durable(write.offset, write.bytes);
             }
         }
         self.copy = Some(files);
     }
 
     /// Replaces the contents with the copy. The node must be down.
-    pub fn restore(&mut self) {
+    pub fn restore_copy(&mut self) {
         assert!(self.pending.is_empty(), "a disk must be idle when it is restored");
         self.files = self.copy.take().expect("there is a copy to restore");
     }
 
     /// Performs `action` at once and durably. Used to format a data directory before the run.
     pub fn apply_now(&mut self, action: DiskAction) {
-        self.operations += 1;
-        self.perform(&PendingOp { op: OpId(0), nth: self.operations, incarnation: 0, action, latency: Nanos::ZERO });
+        self.operation_count += 1;
+        self.perform(&PendingOp {
+            op: OpId(0),
+            nth: self.operation_count,
+            incarnation: 0,
+            action,
+            latency: Nanos::ZERO,
+        });
     }
 
     /// The number that will be assigned to the next operation.
-    pub fn next_operation(&self) -> u32 {
-        self.operations + 1
+    pub fn next_operation_number(&self) -> u32 {
+        self.operation_count + 1
     }
 
     /// Whether `op` is in flight and is a read.
@@ -173,9 +179,9 @@ impl SimDisk {
     /// Submits an operation with the given latency. Returns whether it runs at once; otherwise it waits for another
     /// operation on the same file.
     pub fn submit(&mut self, op: OpId, incarnation: u32, action: DiskAction, latency: Nanos) -> bool {
-        self.operations += 1;
+        self.operation_count += 1;
         let runs_now = !self.pending.iter().any(|operation| operation.action.file() == action.file());
-        self.pending.push(PendingOp { op, nth: self.operations, incarnation, action, latency });
+        self.pending.push(PendingOp { op, nth: self.operation_count, incarnation, action, latency });
         runs_now
     }
 
@@ -209,7 +215,7 @@ impl SimDisk {
             if pending[..position].iter().any(|earlier| earlier.action.file() == file) {
                 continue;
             }
-            let steps = operation.steps();
+            let steps = operation.step_count();
             let unsynced =
                 UnsyncedWrite { nth: operation.nth, incarnation: operation.incarnation, file, offset: u64::MAX };
             let steps_done = progress(unsynced, steps).min(steps);
@@ -222,7 +228,7 @@ impl SimDisk {
     /// Simulates a power loss. Running operations count as fully written but unsynced; then `effect` decides the
     /// outcome of every unsynced write and directory entry. A lying disk first goes back to its state at the beginning
     /// of the lie.
-    pub fn crash_power(&mut self, mut effect: impl FnMut(UnsyncedWrite) -> Persistence) -> CrashCorruption {
+    pub fn simulate_power_loss(&mut self, mut effect: impl FnMut(UnsyncedWrite) -> Persistence) -> CrashCorruption {
         self.crash_process(|_, steps| steps);
         if let Some(files) = self.before_lie.take() {
             self.files = files;
@@ -245,8 +251,8 @@ impl SimDisk {
     }
 
     /// Reads an earlier version of a file's durable bytes.
-    pub fn read_earlier(&mut self, id: FileId, offset: u64, length: usize) -> Vec<u8> {
-        self.find(id).map_or(Vec::new(), |file| file.earlier.0.read(offset, length))
+    pub fn read_earlier_version(&mut self, id: FileId, offset: u64, length: usize) -> Vec<u8> {
+        self.find(id).map_or(Vec::new(), |file| file.earlier_version.0.read(offset, length))
     }
 
     /// The total size of all files in bytes.
@@ -267,7 +273,7 @@ impl SimDisk {
         }
         let Some(file) = self.find(id) else { return false };
         let unreadable = std::mem::take(&mut file.unreadable);
-        file.store(offset, Bytes::copy_from_slice(bytes));
+        file.write_durable(offset, Bytes::copy_from_slice(bytes));
         file.unreadable = unreadable;
         true
     }
@@ -311,7 +317,7 @@ impl SimDisk {
     ) -> (DiskAction, Option<(OpId, Nanos)>) {
         let operation = self.take_pending(op);
         let file = operation.action.file();
-        let steps = operation.steps();
+        let steps = operation.step_count();
         let unsynced = UnsyncedWrite { nth: operation.nth, incarnation: operation.incarnation, file, offset: u64::MAX };
         // The last step is the one that found no space.
         let steps_done = progress(unsynced, steps.saturating_sub(1));
@@ -349,11 +355,11 @@ impl SimDisk {
     fn perform(&mut self, operation: &PendingOp) {
         match &operation.action {
             DiskAction::Create { file, size, head } => {
-                self.create_empty_file(*file, *size, DirEntry::Durable).store(0, head.clone());
+                self.create_empty_file(*file, *size, DirEntry::Durable).write_durable(0, head.clone());
                 self.sync_directory(*file);
             }
             DiskAction::Reuse { file, old, head } => {
-                self.reuse_file(*file, *old, DirEntry::Durable).store(0, head.clone());
+                self.reuse_file(*file, *old, DirEntry::Durable).write_durable(0, head.clone());
                 self.remove_file(*old);
                 self.sync_directory(*file);
             }
@@ -361,7 +367,7 @@ impl SimDisk {
                 let file = self.find(*file).expect("only files that were created are written");
                 file.sync(writes);
                 for (offset, bytes) in writes {
-                    file.store(*offset, bytes.clone());
+                    file.write_durable(*offset, bytes.clone());
                 }
             }
             DiskAction::Remove { file } => {
@@ -422,7 +428,7 @@ impl SimDisk {
             entry,
             size,
             durable_bytes: Extents::default(),
-            earlier: Default::default(),
+            earlier_version: Default::default(),
             unsynced: Vec::new(),
             unreadable: Vec::new(),
         })
@@ -436,7 +442,7 @@ impl SimDisk {
             return self.create_empty_file(id, file.size, entry);
         }
         for write in std::mem::take(&mut file.unsynced) {
-            file.store(write.offset, write.bytes);
+            file.write_durable(write.offset, write.bytes);
         }
         self.insert_file(File { id, entry, ..file })
     }
@@ -473,7 +479,7 @@ impl SimDisk {
 
 impl PendingOp {
     /// The number of steps of the operation. A process may crash between any two of them.
-    fn steps(&self) -> usize {
+    fn step_count(&self) -> usize {
         match &self.action {
             DiskAction::Create { .. } | DiskAction::Reuse { .. } => 2,
             DiskAction::Write { writes, .. } => writes.len(),

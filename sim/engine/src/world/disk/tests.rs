@@ -34,7 +34,7 @@ fn power_loss_affects_only_unsynced_writes() {
         write(&mut disk, 1, 100, bytes(b'a', 10));
         assert_eq!(disk.complete(OpId(1)).1, None);
         write(&mut disk, 2, 200, bytes(b'b', 10));
-        disk.crash_power(|_| effect);
+        disk.simulate_power_loss(|_| effect);
         assert_eq!(
             (read_byte(&mut disk, 0), read_byte(&mut disk, 100), read_byte(&mut disk, 200)),
             (b'h', b'a', expected)
@@ -48,7 +48,7 @@ fn process_crash_keeps_unsynced_writes_until_power_loss() {
     write(&mut disk, 1, 100, bytes(b'a', 10));
     disk.crash_process(|_, steps| steps);
     assert_eq!(read_byte(&mut disk, 100), b'a', "the write is still in the page cache");
-    let crash_corruption = disk.crash_power(|_| Persistence::Lost);
+    let crash_corruption = disk.simulate_power_loss(|_| Persistence::Lost);
     assert_eq!((read_byte(&mut disk, 100), crash_corruption.lost), (0, 1), "the unsynced write is lost");
 }
 
@@ -59,7 +59,7 @@ fn a_later_sync_of_the_file_covers_writes_of_an_earlier_incarnation() {
     disk.crash_process(|_, steps| steps);
     write(&mut disk, 2, 200, bytes(b'b', 10));
     disk.complete(OpId(2));
-    disk.crash_power(|_| Persistence::Lost);
+    disk.simulate_power_loss(|_| Persistence::Lost);
     assert_eq!((read_byte(&mut disk, 100), read_byte(&mut disk, 200)), (b'a', b'b'));
 }
 
@@ -76,19 +76,19 @@ fn failed_sync_leaves_data_readable_but_not_durable() {
     assert_eq!((read_byte(&mut disk, 100), read_byte(&mut disk, 105)), (b'a', b'c'), "newer bytes replace older ones");
     write(&mut disk, 4, 300, bytes(b'd', 10));
     disk.fail(OpId(4));
-    disk.crash_power(|_| Persistence::Lost);
+    disk.simulate_power_loss(|_| Persistence::Lost);
     assert_eq!(read_byte(&mut disk, 300), 0);
 }
 
 #[test]
 fn rewriting_an_unreadable_sector_repairs_it() {
     let mut disk = disk_with_segment();
-    write(&mut disk, 1, 0, bytes(b'a', 3 * SECTOR as usize));
+    write(&mut disk, 1, 0, bytes(b'a', 3 * SECTOR_BYTES as usize));
     disk.complete(OpId(1));
-    assert!(disk.make_unreadable(SEGMENT, 0, 2 * SECTOR) && !disk.make_unreadable(SEGMENT, 0, 2 * SECTOR));
-    let read = |disk: &mut SimDisk, sector: u64| disk.read(SEGMENT, sector * SECTOR, 10).map(|bytes| bytes[0]);
+    assert!(disk.make_unreadable(SEGMENT, 0, 2 * SECTOR_BYTES) && !disk.make_unreadable(SEGMENT, 0, 2 * SECTOR_BYTES));
+    let read = |disk: &mut SimDisk, sector: u64| disk.read(SEGMENT, sector * SECTOR_BYTES, 10).map(|bytes| bytes[0]);
     assert_eq!([0, 1, 2].map(|sector| read(&mut disk, sector)), [Err(DiskError::Io), Err(DiskError::Io), Ok(b'a')]);
-    write(&mut disk, 2, SECTOR + 100, bytes(b'b', 1));
+    write(&mut disk, 2, SECTOR_BYTES + 100, bytes(b'b', 1));
     disk.complete(OpId(2));
     assert_eq!([0, 1].map(|sector| read(&mut disk, sector)), [Err(DiskError::Io), Ok(b'a')]);
 }
@@ -101,7 +101,7 @@ fn operations_on_one_file_are_serialised_and_crash_drops_queued_ones() {
     assert!(!starts_now);
     let starts_now = submit(&mut disk, 3, 1, DiskAction::Remove { file: FileId::Segment(9) });
     assert!(starts_now, "an operation on another file does not wait");
-    disk.crash_power(|_| Persistence::Kept);
+    disk.simulate_power_loss(|_| Persistence::Kept);
     assert_eq!((read_byte(&mut disk, 100), read_byte(&mut disk, 200)), (b'a', 0));
 }
 
@@ -115,7 +115,7 @@ fn power_loss_may_undo_unsynced_creation_or_removal() {
         submit(&mut disk, 1, 1, DiskAction::Create { file: second, size: SIZE, head: bytes(b'x', 8) });
         disk.crash_process(|_, steps| steps);
         assert_eq!(disk.files().unwrap(), [(SEGMENT, SIZE), (second, SIZE)]);
-        disk.crash_power(|unsynced| if unsynced.offset == u64::MAX { effect } else { Persistence::Kept });
+        disk.simulate_power_loss(|unsynced| if unsynced.offset == u64::MAX { effect } else { Persistence::Kept });
         let found = disk.files().unwrap().into_iter().find(|file| file.0 == second).map(|file| file.1);
         assert_eq!(found, expected);
     }
@@ -124,7 +124,7 @@ fn power_loss_may_undo_unsynced_creation_or_removal() {
         submit(&mut disk, 1, 1, DiskAction::Remove { file: SEGMENT });
         disk.crash_process(|_, steps| steps);
         assert_eq!(disk.files().unwrap(), []);
-        disk.crash_power(|_| effect);
+        disk.simulate_power_loss(|_| effect);
         assert_eq!(disk.files().unwrap().len() == 1, file_exists);
     }
 }
@@ -136,7 +136,7 @@ fn file_creation_syncs_the_directory() {
     disk.crash_process(|_, _| 1);
     submit(&mut disk, 2, 2, DiskAction::Create { file: FileId::Segment(3), size: SIZE, head: Bytes::new() });
     disk.complete(OpId(2));
-    disk.crash_power(|_| Persistence::Lost);
+    disk.simulate_power_loss(|_| Persistence::Lost);
     assert_eq!(disk.files().unwrap().len(), 3);
 }
 
@@ -147,7 +147,7 @@ fn torn_write_keeps_a_prefix_or_whole_sectors() {
     for bits in 0..512 {
         let mut disk = disk_with_segment();
         write(&mut disk, 1, 500, bytes(b'a', 2000));
-        disk.crash_power(|_| Persistence::Torn(bits));
+        disk.simulate_power_loss(|_| Persistence::Torn(bits));
         let after = disk.read(SEGMENT, 0, SIZE as usize).unwrap();
         let mut outside = after[16..500].iter().chain(&after[2500..]);
         assert!(outside.all(|byte| *byte == 0), "no byte outside the write changes");
@@ -157,7 +157,7 @@ fn torn_write_keeps_a_prefix_or_whole_sectors() {
             prefixes += 1;
         } else {
             sectors += 1;
-            for sector in after.chunks(SECTOR as usize).skip(1).take(3) {
+            for sector in after.chunks(SECTOR_BYTES as usize).skip(1).take(3) {
                 assert!(sector.iter().all(|byte| *byte == sector[0]), "no sector is written only in part");
             }
         }
@@ -189,13 +189,13 @@ fn only_a_power_loss_reveals_a_lying_disk() {
         disk.complete(OpId(2));
         assert_eq!((read_byte(&mut disk, 0), disk.is_lying()), (2, true));
         if loses_power {
-            disk.crash_power(|_| Persistence::Kept);
+            disk.simulate_power_loss(|_| Persistence::Kept);
         } else {
             disk.crash_process(|_, steps| steps);
             disk.stop_lying();
         }
         assert_eq!((read_byte(&mut disk, 0), disk.is_lying()), (if loses_power { 1 } else { 2 }, false));
-        disk.crash_power(|_| Persistence::Lost);
+        disk.simulate_power_loss(|_| Persistence::Lost);
         assert_eq!(read_byte(&mut disk, 0), if loses_power { 1 } else { 2 }, "the completed write is durable");
     }
 }
@@ -205,12 +205,12 @@ fn copy_holds_all_readable_data_and_restore_replaces_the_disk() {
     let mut disk = disk_with_segment();
     write(&mut disk, 1, 0, bytes(1, 8));
     disk.crash_process(|_, steps| steps);
-    disk.copy();
+    disk.save_copy();
     write(&mut disk, 2, 0, bytes(2, 8));
     disk.complete(OpId(2));
     disk.apply_now(DiskAction::Create { file: FileId::Segment(2), size: SIZE, head: bytes(b'n', 16) });
-    disk.restore();
+    disk.restore_copy();
     assert_eq!((read_byte(&mut disk, 0), disk.files().unwrap()), (1, vec![(SEGMENT, SIZE)]));
-    disk.crash_power(|_| Persistence::Lost);
+    disk.simulate_power_loss(|_| Persistence::Lost);
     assert_eq!(read_byte(&mut disk, 0), 1, "the restored copy is durable");
 }

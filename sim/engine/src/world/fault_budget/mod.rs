@@ -166,11 +166,11 @@ struct RecordLocation {
     /// The offset and length of the id slot, once it is durable.
     slot: Option<(u64, u64)>,
     /// Whether the node promises to detect corruption of the body even if there is no slot.
-    is_detection_promised: bool,
+    is_detection_guaranteed: bool,
 }
 
 /// Whether every phase 1 quorum shares with every phase 2 quorum a member that is not in `lying_disks`.
-pub fn has_honest_intersection(configuration: &Configuration, lying_disks: NodeSet) -> bool {
+pub fn quorums_share_reliable_disk(configuration: &Configuration, lying_disks: NodeSet) -> bool {
     let quorums = configuration.quorums();
     let everyone: NodeSet = configuration.members().iter().copied().collect();
     let is_unsafe = |phase2: NodeSet| {
@@ -184,7 +184,7 @@ pub fn has_honest_intersection(configuration: &Configuration, lying_disks: NodeS
 impl FaultBudget {
     /// Resets the budget for a scenario, with all disks empty.
     pub fn reset(&mut self, scenario: &Scenario) {
-        let tracks_records = scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
+        let tracks_records = scenario.plan.iter().any(|line| matches!(line.action, Action::BitRot(_)));
         let has_eager_seals = scenario.cluster.options.journal.seal == Seal::Eager;
         let configurations = scenario.configurations().expect("the scenario has been checked");
         let machines = scenario.cluster.members();
@@ -202,7 +202,7 @@ impl FaultBudget {
             disks: disks.collect(),
             tracks_records,
             has_eager_seals,
-            allows_excess_corruption: scenario.disk.has_unlimited_damage || scenario.cluster.is_unsafe,
+            allows_excess_corruption: scenario.disk.has_unlimited_corruption || scenario.cluster.is_unsafe,
             is_unsafe: scenario.cluster.is_unsafe,
             ..Self::default()
         };
@@ -210,7 +210,7 @@ impl FaultBudget {
 
     /// Checks rule 7 for a configuration that an operator requests, and returns whether it is admitted. If so, the
     /// other rules take it into account from now on.
-    pub fn admit(&mut self, configuration: Configuration) -> bool {
+    pub fn admit_configuration(&mut self, configuration: Configuration) -> bool {
         let quorums = configuration.quorums();
         if self.configurations.iter().any(|known| known.quorums() == quorums) {
             return true;
@@ -223,7 +223,7 @@ impl FaultBudget {
         let is_admitted = self.is_unsafe
             || quorums.has_phase1_quorum(clean)
                 && quorums.has_phase2_quorum(clean)
-                && has_honest_intersection(&configuration, self.lying_disks);
+                && quorums_share_reliable_disk(&configuration, self.lying_disks);
         if is_admitted {
             self.configurations.push(configuration);
         }
@@ -313,7 +313,7 @@ impl FaultBudget {
         if self.tracks_records && self.has_eager_seals {
             let mut records = self.disks[usize::from(id.0)].records.iter_mut().rev();
             if let Some(location) = records.find(|location| (location.view, location.index) == (view, index)) {
-                location.is_detection_promised = true;
+                location.is_detection_guaranteed = true;
             }
         }
     }
@@ -381,7 +381,7 @@ impl FaultBudget {
     }
 
     /// Suspends a member, and returns true, if rule 4 allows that.
-    pub fn suspend(&mut self, id: NodeId) -> bool {
+    pub fn try_suspend(&mut self, id: NodeId) -> bool {
         let is_allowed =
             self.is_unsafe || self.stable_machines.len() == self.disks.len() && self.has_clean_quorum_without(id);
         if is_allowed {
@@ -423,7 +423,7 @@ impl FaultBudget {
 
     /// Whether the quorum conditions of rule 5 allow this disk to lose data undetectably.
     pub fn may_lose_data_undetected(&self, id: NodeId) -> bool {
-        let is_safe = |configuration| has_honest_intersection(configuration, self.lying_disks.with(id));
+        let is_safe = |configuration| quorums_share_reliable_disk(configuration, self.lying_disks.with(id));
         self.configurations.iter().all(is_safe) && (self.corrupted.is_empty() || self.has_clean_quorum_without(id))
     }
 
@@ -476,7 +476,7 @@ impl FaultBudget {
 
     /// Whether a node is allowed to refuse to start. That is the case if its disk is empty, if its disk is a rejected
     /// old copy, or if more identity slots are corrupted than rule 3 allows.
-    pub fn may_reject_to_start(&self, id: NodeId) -> bool {
+    pub fn may_refuse_to_start(&self, id: NodeId) -> bool {
         let DiskState { is_wiped, is_rejected, corrupted_identity_slots, .. } = &self.disks[usize::from(id.0)];
         *is_wiped || *is_rejected || corrupted_identity_slots.len() > 1
     }
@@ -517,7 +517,7 @@ impl FaultBudget {
             if !disk.corrupted_identity_slots.is_empty() && !self.allows_excess_corruption {
                 return BitRotTarget::Forbidden;
             }
-            let offset = choose.between(0, IDENTITY_SLOTS - 1, Stream::Rot, &rng_key) * IDENTITY_SLOT_BYTES;
+            let offset = choose.between(0, IDENTITY_SLOTS - 1, Stream::BitRot, &rng_key) * IDENTITY_SLOT_BYTES;
             return BitRotTarget::Bytes(None, FileId::Identity, (offset, IDENTITY_SLOT_BYTES));
         }
         if part == BitRotPart::Snapshot {
@@ -528,7 +528,7 @@ impl FaultBudget {
             };
         }
         let is_undetectable = |file: FileId| {
-            corruption == Corruption::Older
+            corruption == Corruption::OlderVersion
                 && part != BitRotPart::Body
                 && disk.records.last().is_some_and(|location| location.file == file)
         };
@@ -537,7 +537,7 @@ impl FaultBudget {
             files.dedup();
             files.retain(|file| !is_undetectable(*file));
             let last = (files.len() as u64).saturating_sub(1);
-            return match files.get(choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], last]) as usize) {
+            return match files.get(choose.between(0, last, Stream::BitRot, &[rng_key[0], rng_key[1], last]) as usize) {
                 None => BitRotTarget::Nothing,
                 Some(_) if !self.may_corrupt(id) => BitRotTarget::Forbidden,
                 Some(file) => BitRotTarget::Segment(*file),
@@ -547,7 +547,8 @@ impl FaultBudget {
             !is_undetectable(location.file)
                 && (corruption != Corruption::Unreadable || !disk.has_undetectable_record(location.file))
         };
-        let is_eligible = |numbered: &&(usize, &RecordLocation)| numbered.1.allows(part) && file_allows(numbered.1);
+        let is_eligible =
+            |numbered: &&(usize, &RecordLocation)| numbered.1.allows_corruption_of(part) && file_allows(numbered.1);
         let all: Vec<(usize, &RecordLocation)> = disk.records.iter().enumerate().collect();
         let found = match index {
             // The newest record of an index is the one that counts.
@@ -555,7 +556,7 @@ impl FaultBudget {
             None => {
                 let eligible: Vec<&(usize, &RecordLocation)> = all.iter().filter(is_eligible).collect();
                 let last = (eligible.len() as u64).saturating_sub(1);
-                let pick = choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], eligible.len() as u64]);
+                let pick = choose.between(0, last, Stream::BitRot, &[rng_key[0], rng_key[1], eligible.len() as u64]);
                 eligible.get(pick as usize).copied()
             }
         };
@@ -600,7 +601,7 @@ impl FaultBudget {
         };
         let others: Vec<(u64, u64)> = all.into_iter().filter(|other| other.0 != target.0).collect();
         let last = (others.len() as u64).checked_sub(1)?;
-        others.get(choose.between(0, last, Stream::Rot, &[u64::from(id.0), target.0, last]) as usize).copied()
+        others.get(choose.between(0, last, Stream::BitRot, &[u64::from(id.0), target.0, last]) as usize).copied()
     }
 
     /// Whether `record` is the position of the newest record on the disk of `id`. Always false without eager seals.
@@ -610,7 +611,7 @@ impl FaultBudget {
 
     /// Records that a bit of `range` is flipped. Returns whether that has happened before. The range decides which bit
     /// flips, so a second flip can undo the first.
-    pub(super) fn record_flip(&mut self, id: NodeId, range: (FileId, u64, u64)) -> bool {
+    pub(super) fn record_bit_flip(&mut self, id: NodeId, range: (FileId, u64, u64)) -> bool {
         let flipped_ranges = &mut self.disks[usize::from(id.0)].flipped_ranges;
         let is_repeated = flipped_ranges.contains(&range);
         flipped_ranges.push(range);
@@ -683,7 +684,15 @@ fn add_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, ex
         }
         _ => return,
     };
-    records.push(RecordLocation { file, view, index, digest, body: extent, slot: None, is_detection_promised: false });
+    records.push(RecordLocation {
+        file,
+        view,
+        index,
+        digest,
+        body: extent,
+        slot: None,
+        is_detection_guaranteed: false,
+    });
 }
 
 impl DiskState {
@@ -700,7 +709,7 @@ impl DiskState {
 
 impl RecordLocation {
     /// Whether rule 1 allows corrupting this part of the record.
-    fn allows(&self, part: BitRotPart) -> bool {
+    fn allows_corruption_of(&self, part: BitRotPart) -> bool {
         match part {
             BitRotPart::Body => self.is_detectable(),
             BitRotPart::Slot => self.slot.is_some(),
@@ -710,7 +719,7 @@ impl RecordLocation {
 
     /// Whether recovery must notice corruption of the body.
     fn is_detectable(&self) -> bool {
-        self.slot.is_some() || self.is_detection_promised
+        self.slot.is_some() || self.is_detection_guaranteed
     }
 }
 

@@ -23,7 +23,8 @@ fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     let mut budget = FaultBudget::default();
     let mut scenario: Scenario = "ios-scenario 1\nat 1ms rot n0 body index=1 whole".parse().unwrap();
     scenario.cluster.quorum = quorum;
-    scenario.liveness = Liveness::Core { nodes: core.iter().copied().map(NodeId).collect(), within: Nanos::secs(1) };
+    scenario.liveness =
+        Liveness::StableMembers { nodes: core.iter().copied().map(NodeId).collect(), within: Nanos::secs(1) };
     budget.reset(&scenario);
     for id in configuration.members().to_vec() {
         let mut disk = crate::world::disk::SimDisk::default();
@@ -118,7 +119,7 @@ fn wipe_is_allowed_only_outside_the_stable_members_after_bootstrap() {
     assert!(budget.may_wipe(N0, true));
     assert!(!budget.may_wipe(N0, false) && !budget.may_wipe(NodeId(1), true));
     budget.record_wipe(N0);
-    assert!(budget.may_reject_to_start(N0) && !budget.may_reject_to_start(NodeId(1)));
+    assert!(budget.may_refuse_to_start(N0) && !budget.may_refuse_to_start(NodeId(1)));
     assert_eq!(
         try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
         "forbidden",
@@ -218,7 +219,10 @@ fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
     let is_safe = |nodes: u8, quorum, lying_disks: &[u8]| {
         let members = (0..nodes).map(NodeId).collect();
         let spec = ConfigurationSpec { members, quorum, ..ConfigurationSpec::default() };
-        has_honest_intersection(&Configuration::new(spec).unwrap(), lying_disks.iter().copied().map(NodeId).collect())
+        quorums_share_reliable_disk(
+            &Configuration::new(spec).unwrap(),
+            lying_disks.iter().copied().map(NodeId).collect(),
+        )
     };
     for (nodes, quorum, lying_disks, expected) in [
         (3, QuorumSpec::Majority, &[0][..], false),

@@ -55,7 +55,7 @@ impl World {
     /// The target member's membership (its configuration and the disks that it knows), if the member is running and not
     /// paused.
     pub(super) fn membership_of(&self, target: Target) -> Option<Membership> {
-        let process = &self.processes[usize::from(self.resolve(target, None)?.0)];
+        let process = &self.processes[usize::from(self.resolve_target(target, None)?.0)];
         Some(process.node.as_ref().filter(|_| !process.paused)?.membership())
     }
 
@@ -65,7 +65,8 @@ impl World {
         if let Ok(Some(change)) = membership.edited(edit) {
             let rng_key = [self.now().0, u64::from(change.epoch.0)];
             let members = &membership.in_force.draft.members;
-            let random_member = members.get(self.choose.u64(Stream::Force, &rng_key) as usize % (2 * members.len()));
+            let random_member =
+                members.get(self.choose.u64(Stream::ForcedChange, &rng_key) as usize % (2 * members.len()));
             let is_awake = |id: &&NodeId| !self.processes[usize::from(id.0)].paused;
             self.request_change(*random_member.filter(is_awake).unwrap_or(&membership.node), change, force);
         }
@@ -74,7 +75,9 @@ impl World {
     /// Whether the fault budget (the limit on faults that the cluster must survive) admits a change. An invalid change
     /// is always admitted: every member will reject it, so it can do no harm.
     pub fn admit_change(&mut self, change: &iosdb_core::Change) -> bool {
-        Configuration::new(change.draft.clone()).ok().is_none_or(|configuration| self.budget.admit(configuration))
+        Configuration::new(change.draft.clone())
+            .ok()
+            .is_none_or(|configuration| self.budget.admit_configuration(configuration))
     }
 
     /// Requests a change, if the fault budget admits it.

@@ -65,7 +65,7 @@ impl Fault for CloseClient {
         }
         client.close_deadline = Some(deadline);
         world.outcome.counters.count(Counter::ClientCloses);
-        world.notify(WorldEvent::ClientCloses(client_id));
+        world.notify_workloads(WorldEvent::ClientClosing(client_id));
         world.emit(Kind::ClientDisturbed { client: client_id, until: deadline });
         world.step_client(client_id, ClientInput::Close { deadline });
         true

@@ -9,7 +9,7 @@
 use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
-    scenario::faults::{Jump, SetDate, Shift, Skew},
+    scenario::faults::{ClockShift, Jump, SetDate, Skew},
     world::{World, trace_event::FaultText},
 };
 use iosdb_core::{NodeId, NodeSet};
@@ -20,11 +20,11 @@ impl Fault for Skew {
         let node = occurrence.node();
         let ppm = i64::from(self.ppm.0);
         let process = &mut world.processes[usize::from(node.0)];
-        process.skew = ppm;
+        process.clock_skew_ppm = ppm;
         process.clock.set_skew(now, ppm);
         world.reset_timer(node);
         world.outcome.counters.count(Counter::ClocksSkewed);
-        world.describe(node, || FaultText {
+        world.trace_member_fault(node, || FaultText {
             label: "clock",
             trace: format!("clock off by {ppm} ppm"),
             explanation: format!("{node}'s clock has a rate error of {ppm} ppm from now on."),
@@ -40,7 +40,7 @@ impl Fault for Jump {
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
-        world.jump_clock(occurrence.node(), Shift { backward: !self.shift.backward, ..self.shift });
+        world.jump_clock(occurrence.node(), ClockShift { backward: !self.shift.backward, ..self.shift });
         true
     }
 }
@@ -48,25 +48,25 @@ impl Fault for Jump {
 impl Fault for SetDate {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         if world.scenario.cluster.wall_clocks {
-            world.outcome.counters.count(Counter::DatesSet);
-            world.shift_dates(self.nodes, self.shift);
+            world.outcome.counters.count(Counter::WallClocksSetWrong);
+            world.shift_wall_clocks(self.nodes, self.shift);
         }
         world.scenario.cluster.wall_clocks
     }
 
     fn end(&self, world: &mut World, _: Occurrence, _: bool) -> bool {
-        world.shift_dates(self.nodes, Shift { backward: !self.shift.backward, ..self.shift });
+        world.shift_wall_clocks(self.nodes, ClockShift { backward: !self.shift.backward, ..self.shift });
         true
     }
 }
 
 impl World {
     /// Moves the time of day of these machines forward or back.
-    fn shift_dates(&mut self, nodes: NodeSet, Shift { backward, distance }: Shift) {
+    fn shift_wall_clocks(&mut self, nodes: NodeSet, ClockShift { backward, distance }: ClockShift) {
         let (sign, direction) = if backward { (-1, "back") } else { (1, "ahead") };
         for id in nodes.iter() {
-            self.processes[usize::from(id.0)].impairment.date_error_ns += sign * distance.0.cast_signed();
-            self.describe(id, || FaultText {
+            self.processes[usize::from(id.0)].impairment.wall_clock_error_ns += sign * distance.0.cast_signed();
+            self.trace_member_fault(id, || FaultText {
                 label: "date",
                 trace: format!("time of day is set {direction} by {distance}"),
                 explanation: format!("The time of day on {id}'s machine is set {direction} by {distance}."),
@@ -74,23 +74,24 @@ impl World {
         }
     }
 
-    fn jump_clock(&mut self, id: NodeId, Shift { backward, distance }: Shift) {
+    fn jump_clock(&mut self, id: NodeId, ClockShift { backward, distance }: ClockShift) {
         let now = self.now();
         self.processes[usize::from(id.0)].clock.jump(now, backward, distance);
         self.reset_timer(id);
         if backward {
             self.outcome.counters.count(Counter::ClockJumpsBackward);
-            return self.describe(id, || FaultText {
+            return self.trace_member_fault(id, || FaultText {
                 label: "clock",
                 trace: format!("clock jumps back by {distance}, and is frozen until it has caught up"),
                 explanation: format!(
-                    "{id}'s machine sets its clock back by {distance}: time stands still for {id} until the clock catches up."
+                    "{id}'s machine sets its clock back by {distance}: time stands still for {id} until the clock \
+                     catches up."
                 ),
             });
         }
         self.ghost().on_clock_jump(distance);
         self.outcome.counters.count(Counter::ClockJumpsForward);
-        self.describe(id, || FaultText {
+        self.trace_member_fault(id, || FaultText {
             label: "clock",
             trace: format!("clock jumps ahead by {distance}"),
             explanation: format!("{id}'s clock jumps ahead by {distance}."),
@@ -109,7 +110,7 @@ impl World {
     fn reset_timer(&mut self, id: NodeId) {
         if let Some((handle, _)) = self.processes[usize::from(id.0)].timer.take() {
             self.queue.cancel(handle);
-            self.schedule(id);
+            self.schedule_node_timer(id);
         }
     }
 }

@@ -89,7 +89,7 @@ impl World {
             return false;
         }
         self.processes[usize::from(id.0)].live_clone = Some(Box::new(clone));
-        self.describe_clone(id, "starts from a copy of the disk".into());
+        self.trace_clone(id, "starts from a copy of the disk".into());
         true
     }
 
@@ -108,7 +108,7 @@ impl World {
         // Check the peer's disk rather than the peer's own view of the membership, because a promoted learner may not
         // have applied its promotion yet.
         let identity = identity_in(&mut &self.processes[usize::from(peer.0)].disk);
-        identity.ok().is_none_or(|identity| identity.nonce == listed_disk)
+        identity.ok().is_none_or(|identity| identity.directory_id == listed_disk)
             && clone.node.configuration().quorums().voters().contains(peer)
     }
 
@@ -150,7 +150,7 @@ impl World {
         };
         let Some(rejection) = rejection else {
             self.emit(Kind::CloneHandshake { id, peer, started_at: clone.started_at, is_admitted: true });
-            return self.describe_clone(id, format!("dies just as {peer} admits it"));
+            return self.trace_clone(id, format!("dies just as {peer} admits it"));
         };
         // Each rejection arrives on a new connection, and begins with a `Hello`.
         let is_new_connection = matches!(*rejection, PeerMessage::Hello(_));
@@ -159,14 +159,14 @@ impl World {
         {
             self.emit(Kind::CloneStops { id, peer, is_voter: self.is_voter_for(&clone, peer) });
             self.outcome.coverage.insert(CoveragePoint::CloneStopped);
-            self.describe_clone(id, format!("stops, because {peer} refuses it"));
+            self.trace_clone(id, format!("stops, because {peer} refuses it"));
         } else {
             *slot = Some(clone);
         }
     }
 
-    fn describe_clone(&mut self, id: NodeId, text: String) {
-        self.describe(id, || FaultText {
+    fn trace_clone(&mut self, id: NodeId, text: String) {
+        self.trace_member_fault(id, || FaultText {
             label: "clone",
             trace: format!("clone {text}"),
             explanation: format!("A clone of {id} {text}."),

@@ -5,11 +5,11 @@ use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
     scenario::faults::{
-        Component, CopyDisk, FailDisk, FillDisk, Lie, MakeReadable, RestoreDisk, Rot, SlowDown, WipeDisk,
+        BitRot, Component, CopyDisk, FailDisk, FakeSyncs, FillDisk, MakeReadable, RestoreDisk, SlowDown, WipeDisk,
     },
     world::{
         World,
-        event_queue::Class,
+        event_queue::SchedulingClass,
         scheduled::Scheduled,
         trace_event::{FaultText, TraceEvent},
     },
@@ -39,7 +39,7 @@ impl World {
             self.trace(TraceEvent::Slowed { node, component, delay });
         }
         match component {
-            Component::Disk => self.processes[usize::from(node.0)].impairment.slow_disk = delay,
+            Component::Disk => self.processes[usize::from(node.0)].impairment.extra_disk_latency = delay,
             Component::Links => self.network.slow_down(node, delay),
         }
     }
@@ -62,7 +62,7 @@ impl Fault for FillDisk {
         } else {
             world.processes[usize::from(node.0)].impairment.is_disk_full = true;
         }
-        world.describe(node, || FaultText {
+        world.trace_member_fault(node, || FaultText {
             label: "disk full",
             trace: "disk full".into(),
             explanation: format!("{node}'s disk is full: there is no space for another file."),
@@ -74,7 +74,7 @@ impl Fault for FillDisk {
         let node = occurrence.node();
         world.processes[usize::from(node.0)].impairment.is_disk_full = false;
         world.block_disk(node, false);
-        world.describe(node, || FaultText {
+        world.trace_member_fault(node, || FaultText {
             label: "disk has room",
             trace: "disk has room".into(),
             explanation: format!("{node}'s disk has free space again."),
@@ -93,9 +93,9 @@ impl World {
             // If the node is paused, defer the notification. In the event queue, the notification could overtake older
             // deferred notifications if the pause ended at this instant.
             if process.paused {
-                process.deferred.push(event);
+                process.deferred_events.push(event);
             } else {
-                self.queue.put(now, Class::Ready, event);
+                self.queue.put(now, SchedulingClass::Ready, event);
             }
         }
     }
@@ -106,16 +106,16 @@ impl Fault for WipeDisk {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
         if !world.try_allow_disk_loss(self.node, node) {
-            world.outcome.counters.count(Counter::RotRefused);
+            world.outcome.counters.count(Counter::BitRotOverBudget);
             return false;
         }
         if world.processes[usize::from(node.0)].is_running() {
-            world.crash(node, true, Some(Nanos::millis(10)));
+            world.crash_member(node, true, Some(Nanos::millis(10)));
         }
         world.processes[usize::from(node.0)].disk.wipe();
         world.budget.record_wipe(node);
         world.outcome.counters.count(Counter::DisksWiped);
-        world.describe(node, || FaultText {
+        world.trace_member_fault(node, || FaultText {
             label: "disk gone",
             trace: "disk loses everything".into(),
             explanation: format!("{node}'s disk loses everything."),
@@ -124,9 +124,9 @@ impl Fault for WipeDisk {
     }
 }
 
-impl Fault for Rot {
+impl Fault for BitRot {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.inject_bit_rot(occurrence.node(), self.part, self.index.map(|index| index.0), self.damage)
+        world.inject_bit_rot(occurrence.node(), self.part, self.index.map(|index| index.0), self.corruption)
     }
 }
 
@@ -136,7 +136,7 @@ impl Fault for MakeReadable {
     }
 }
 
-impl Fault for Lie {
+impl Fault for FakeSyncs {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.start_lying(occurrence.node())
     }

@@ -10,13 +10,13 @@
 
 use super::{Fault, Occurrence};
 use crate::{
-    describe::clock,
+    describe::format_time,
     oracles::Kind,
     outcome::Counter,
     scenario::{MessageKind, faults::Echo},
     world::{
         Phase, World,
-        event_queue::Class,
+        event_queue::SchedulingClass,
         scheduled::{IncarnationNumber, Scheduled},
         trace_event::{FaultText, MessageId},
     },
@@ -33,11 +33,11 @@ pub struct SavedMessages {
     period: (IncarnationNumber, View),
     /// The number of messages in this period.
     count: u32,
-    messages: Vec<Original>,
+    messages: Vec<SavedMessage>,
 }
 
 #[derive(Clone)]
-struct Original {
+struct SavedMessage {
     /// Its position among the messages of its period, from 1.
     nth: u32,
     sent_at: Time,
@@ -59,7 +59,7 @@ impl Fault for Echo {
 impl World {
     /// Called for a message of a kind that is echoed, before its arrival is scheduled.
     #[cold]
-    pub(in crate::world) fn echo(
+    pub(in crate::world) fn send_echoes(
         &mut self,
         (from, to): (NodeId, NodeId),
         kind: MessageKind,
@@ -77,17 +77,17 @@ impl World {
         }
         let copies: Vec<_> =
             saved.messages.iter().rev().filter(|old| old.nth == nth).take(COPIES_MAX).cloned().collect();
-        saved.messages.push(Original { nth, sent_at: now, from, message_id, message: message.clone() });
-        for Original { sent_at, from, message_id, message, .. } in copies {
+        saved.messages.push(SavedMessage { nth, sent_at: now, from, message_id, message: message.clone() });
+        for SavedMessage { sent_at, from, message_id, message, .. } in copies {
             self.outcome.counters.count(Counter::MessagesEchoed);
             self.emit(Kind::Disturbed(to));
-            self.describe(to, || FaultText {
+            self.trace_member_fault(to, || FaultText {
                 label: "echo",
                 trace: format!("gets a copy of {message}, which {from} sent at {sent_at}"),
-                explanation: format!("{to} gets a copy of the {kind} that {from} sent at {}.", clock(sent_at.0)),
+                explanation: format!("{to} gets a copy of the {kind} that {from} sent at {}.", format_time(sent_at.0)),
             });
-            self.network.requeued(from.0, to.0);
-            self.queue.put(now, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
+            self.network.record_requeued(from.0, to.0);
+            self.queue.put(now, SchedulingClass::Ready, Scheduled::Deliver { from, to, message_id, message });
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     outcome::Counter,
     scenario::{
         Endpoint, Target,
-        faults::{Clog, Cut, Heal, Isolate, Partition, Party, Rerank, Sides},
+        faults::{Clog, Cut, GroupElement, Heal, Isolate, Partition, PartitionGroups, Rerank},
     },
     world::{World, network::BlockId, trace_event::TraceEvent},
 };
@@ -20,7 +20,7 @@ impl World {
         if occurrence.nth == 0 {
             self.network.block(block, &links, counter == Counter::LinksClogged);
             self.outcome.counters.count(counter);
-        } else if self.network.set_active(block, true) {
+        } else if self.network.set_block_active(block, true) {
             self.outcome.counters.count(Counter::PartitionsRepeated);
         } else {
             return false;
@@ -35,10 +35,10 @@ impl World {
     /// Returns whether the block still existed at the time of the call.
     fn unblock(&mut self, occurrence: Occurrence, is_last: bool) -> bool {
         let block = BlockId(occurrence.line);
-        let existed = self.network.set_active(block, false);
+        let existed = self.network.set_block_active(block, false);
         if existed || is_last {
             if self.is_traced() {
-                let clogs = self.network.clogs(block);
+                let clogs = self.network.is_clog(block);
                 self.trace(if clogs {
                     TraceEvent::ClogEnded { block }
                 } else {
@@ -55,21 +55,23 @@ impl World {
 
     /// Replaces roles, such as `leader`, by the members that have them now. Returns `None` if no member is left for
     /// some role.
-    fn resolve_groups(&self, groups: &[Vec<Party>]) -> Option<Vec<Vec<Endpoint>>> {
-        let mut parties: Vec<(Party, usize)> = groups
+    fn resolve_groups(&self, groups: &[Vec<GroupElement>]) -> Option<Vec<Vec<Endpoint>>> {
+        let mut parties: Vec<(GroupElement, usize)> = groups
             .iter()
             .enumerate()
             .flat_map(|(position, group)| group.iter().map(move |party| (*party, position)))
             .collect();
-        parties.sort_by_key(|(party, _)| Some(*party).filter(|party| !matches!(party, Party::Named(_))));
+        parties.sort_by_key(|(party, _)| Some(*party).filter(|party| !matches!(party, GroupElement::Named(_))));
         let mut resolved = vec![Vec::new(); groups.len()];
         for (party, group) in parties {
             let is_free = |endpoint: &Endpoint| !resolved.iter().flatten().any(|taken| taken == endpoint);
             let endpoints: Vec<Endpoint> = match party {
-                Party::Named(endpoint) => vec![endpoint],
-                Party::Leader => vec![self.resolve(Target::Leader, None).map(Endpoint::Node).filter(is_free)?],
-                Party::Follower => vec![self.followers().map(Endpoint::Node).find(is_free)?],
-                Party::Rest => {
+                GroupElement::Named(endpoint) => vec![endpoint],
+                GroupElement::Leader => {
+                    vec![self.resolve_target(Target::Leader, None).map(Endpoint::Node).filter(is_free)?]
+                }
+                GroupElement::Follower => vec![self.followers().map(Endpoint::Node).find(is_free)?],
+                GroupElement::Rest => {
                     self.processes.iter().map(|process| Endpoint::Node(process.id)).filter(is_free).collect()
                 }
             };
@@ -92,7 +94,7 @@ impl World {
 
 impl Fault for Partition {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        let Sides { groups, oneway } = &self.sides;
+        let PartitionGroups { groups, oneway } = &self.sides;
         // A repetition reactivates the links of the first occurrence, even if the leader has changed since.
         let groups = if occurrence.nth == 0 { world.resolve_groups(groups) } else { Some(Vec::new()) };
         let Some(groups) = groups else { return false };

@@ -39,7 +39,7 @@ impl Fault for Load {
         let mut value = format!("{line}:{nth}").into_bytes();
         value.resize(value.len().max(value_bytes as usize), b'.');
         let put = StoreCommand::Put(format!("big{}", nth % KEY_COUNT).into_bytes(), value);
-        world.submit_operation(client, Operation::by_leader(vec![put]), Origin::Load);
+        world.submit_operation(client, Operation::served_by_leader(vec![put]), Origin::Load);
         true
     }
 }
@@ -67,7 +67,7 @@ impl World {
         };
         *limit = rate;
         self.emit(Kind::RateChanged);
-        self.describe(node, || {
+        self.trace_member_fault(node, || {
             let (label, text) = match rate {
                 0 => ("wide again", format!("{part} has its usual capacity again")),
                 _ => ("narrow", format!("{part} moves only {rate} bytes per second")),

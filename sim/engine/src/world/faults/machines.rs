@@ -17,7 +17,7 @@ use iosdb_core::{
 
 impl Fault for Crash {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.crash(occurrence.node(), self.power.0, self.restart_after)
+        world.crash_member(occurrence.node(), self.crash_kind.is_power_loss(), self.restart_after)
     }
 }
 
@@ -25,7 +25,9 @@ impl Fault for CrashAll {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let all: Vec<NodeId> = world.processes.iter().map(|process| process.id).collect();
         // No short circuit: every member must crash.
-        all.into_iter().fold(false, |crashed, node| world.crash(node, self.power.0, self.restart_after) | crashed)
+        all.into_iter().fold(false, |crashed, node| {
+            world.crash_member(node, self.crash_kind.is_power_loss(), self.restart_after) | crashed
+        })
     }
 }
 
@@ -60,7 +62,7 @@ impl Fault for Transfer {
 
 impl Fault for Restart {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.start(occurrence.node())
+        world.start_member(occurrence.node())
     }
 }
 
@@ -85,7 +87,7 @@ impl Fault for Pause {
             return false;
         }
         process.paused = true;
-        world.emit(Kind::Pauses(occurrence.node()));
+        world.emit(Kind::MemberPausing(occurrence.node()));
         world.outcome.counters.count(Counter::Pauses);
         if world.is_traced() {
             world.trace(TraceEvent::Paused { endpoint: Endpoint::Node(occurrence.node()) });
@@ -95,7 +97,7 @@ impl Fault for Pause {
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
         if occurrence.is_same_incarnation(world) {
-            world.resume(occurrence.node());
+            world.resume_member(occurrence.node());
         }
         true
     }
@@ -103,6 +105,6 @@ impl Fault for Pause {
 
 impl Fault for Resume {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.resume(occurrence.node())
+        world.resume_member(occurrence.node())
     }
 }

@@ -22,7 +22,7 @@ impl Fault for Replace {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
         if occurrence.nth == 0 || !world.has_joined(node) {
-            return world.try_allow_disk_loss(self.node, node) && world.join(node);
+            return world.try_allow_disk_loss(self.node, node) && world.join_with_empty_disk(node);
         }
         if let Some(membership) = world.membership_of(Target::Leader) {
             world.request_edit(&membership, &Edit { replace: NodeSet::only(node), ..Edit::default() }, false);
@@ -39,7 +39,7 @@ impl Fault for Members {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         if let Some(membership) = world.membership_of(Target::Leader) {
             let rng_key = [occurrence.line as u64, u64::from(occurrence.nth)];
-            let force = world.choose.chance(500_000, Stream::Force, &rng_key);
+            let force = world.choose.chance(500_000, Stream::ForcedChange, &rng_key);
             world.step_towards_members(&membership, self.nodes, force);
         }
         true
@@ -60,7 +60,7 @@ impl World {
         for id in add.iter() {
             let process = &self.processes[usize::from(id.0)];
             if process.is_spare && !process.is_running() {
-                self.join(id);
+                self.join_with_empty_disk(id);
             }
         }
         if wanted.intersection(members).is_empty() {
@@ -79,16 +79,16 @@ impl World {
 
     /// Gives a machine an empty disk, so that the machine joins the running cluster. Returns false if no running member
     /// is bootstrapped.
-    pub(super) fn join(&mut self, id: NodeId) -> bool {
+    pub(super) fn join_with_empty_disk(&mut self, id: NodeId) -> bool {
         let bootstrapped = self.processes.iter().find_map(|process| process.node.as_ref()?.membership().bootstrapped);
         let Some(bootstrapped) = bootstrapped else { return false };
-        if !self.crash(id, true, Some(JOIN_DELAY)) {
+        if !self.crash_member(id, true, Some(JOIN_DELAY)) {
             let incarnation = self.processes[usize::from(id.0)].incarnation;
             self.schedule_after(Some(JOIN_DELAY), Scheduled::Start { node: id, incarnation });
         }
         let process = &mut self.processes[usize::from(id.0)];
         process.disk.wipe();
-        process.copied_in = None;
+        process.incarnation_at_copy = None;
         process.disk_version = DiskVersion::Current;
         process.is_spare = false;
         let random_u64 =
@@ -105,7 +105,7 @@ impl World {
         }
         self.ghost().on_disk_replaced(id);
         self.outcome.counters.count(Counter::DisksReplaced);
-        self.describe(id, || FaultText {
+        self.trace_member_fault(id, || FaultText {
             label: "new disk",
             trace: "disk is replaced by an empty one".into(),
             explanation: format!("{id} gets an empty disk, which joins the cluster."),
@@ -117,7 +117,7 @@ impl World {
     pub(in crate::world) fn stop_removed_member(&mut self, id: NodeId, epoch: Epoch) {
         let now = self.now();
         self.ghost().on_leave(now, id, epoch);
-        self.stop(id, false, None);
+        self.terminate_process(id, false, None);
         self.budget.record_removal(id);
         self.processes[usize::from(id.0)].is_spare = true;
         self.outcome.coverage.insert(CoveragePoint::MemberLeft);

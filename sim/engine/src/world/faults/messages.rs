@@ -1,20 +1,21 @@
-//! Faults in the content of messages between members: a member reports wrong hashes of its state (`Miscount`), all
-//! members hear of a view with a very high round number (`Outbid`), or a leader hears of a higher promise (`Reject`).
+//! Faults in the content of messages between members: a member reports wrong hashes of its state (`ReportWrongHashes`),
+//! all members hear of a view with a very high round number (`Outbid`), or a leader hears of a higher promise
+//! (`Reject`).
 
 use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
-    scenario::faults::{Miscount, Outbid, Reject},
+    scenario::faults::{Outbid, Reject, ReportWrongHashes},
     world::{World, trace_event::FaultText},
 };
 use iosdb_core::{Input, NodeId, View, message::PeerMessage};
 
-impl Fault for Miscount {
+impl Fault for ReportWrongHashes {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
         world.processes[usize::from(node.0)].impairment.reports_wrong_hashes = true;
         world.outcome.counters.count(Counter::WrongStateHashes);
-        world.describe(node, || FaultText {
+        world.trace_member_fault(node, || FaultText {
             label: "wrong hash",
             trace: "reports wrong hashes of its state".into(),
             explanation: format!("{node} begins to report wrong hashes of its state, as if its memory were damaged."),
@@ -29,13 +30,13 @@ impl Fault for Miscount {
 }
 
 impl World {
-    /// Whether `node` is a leader, and a `Miscount` fault has hit any member earlier in the run.
+    /// Whether `node` is a leader, and a `ReportWrongHashes` fault has hit any member earlier in the run.
     pub(in crate::world) fn leads_after_miscount(&self, node: NodeId) -> bool {
-        self.processes[usize::from(node.0)].leading.is_some()
+        self.processes[usize::from(node.0)].led_view.is_some()
             && self.outcome.counters.get(Counter::WrongStateHashes) > 0
     }
 
-    /// Corrupts the state hash in a message if its sender, `node`, has the `Miscount` fault.
+    /// Corrupts the state hash in a message if its sender, `node`, has the `ReportWrongHashes` fault.
     pub(in crate::world) fn corrupt_state_hash(&self, node: NodeId, message: &mut PeerMessage) {
         if self.processes[usize::from(node.0)].impairment.reports_wrong_hashes
             && let PeerMessage::HeartbeatAck { checkpoint: Some(checkpoint), .. } = message
@@ -79,10 +80,10 @@ impl Fault for Reject {
         let process = &world.processes[usize::from(node.0)];
         let is_linked = |peer: &&NodeId| process.links[usize::from(peer.0)].is_some();
         let peer = members.iter().find(is_linked);
-        let (Some(view), Some(&from), false) = (process.leading, peer, process.paused) else { return false };
+        let (Some(view), Some(&from), false) = (process.led_view, peer, process.paused) else { return false };
         let promised = View { round: view.round + 1, node: from };
         world.outcome.counters.count(Counter::LeadersRejected);
-        world.describe(node, || FaultText {
+        world.trace_member_fault(node, || FaultText {
             label: "rejected",
             trace: format!("hears of a promise of {promised}"),
             explanation: format!("{node} hears that {from} has promised {promised}."),

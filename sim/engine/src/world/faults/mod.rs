@@ -74,7 +74,7 @@ impl Occurrence {
 }
 
 /// The behaviour of the fault that `action` injects; `None` if the action is no fault.
-fn behaviour(action: &Action) -> Option<&dyn Fault> {
+fn fault_of(action: &Action) -> Option<&dyn Fault> {
     Some(match action {
         Action::Client { .. }
         | Action::Lock { .. }
@@ -104,10 +104,10 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::SlowDown(fault) => fault,
         Action::FailDisk(fault) => fault,
         Action::FillDisk(fault) => fault,
-        Action::Rot(fault) => fault,
+        Action::BitRot(fault) => fault,
         Action::MakeReadable(fault) => fault,
         Action::WipeDisk(fault) => fault,
-        Action::Lie(fault) => fault,
+        Action::FakeSyncs(fault) => fault,
         Action::CopyDisk(fault) => fault,
         Action::RestoreDisk(fault) => fault,
         Action::CloneMember(fault) => fault,
@@ -119,8 +119,8 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::Jump(fault) => fault,
         Action::SetDate(fault) => fault,
         Action::Inspect(fault) => fault,
-        Action::Miscount(fault) => fault,
-        Action::Flip(fault) => fault,
+        Action::ReportWrongHashes(fault) => fault,
+        Action::FlipBit(fault) => fault,
         Action::Outbid(fault) => fault,
         Action::Reject(fault) => fault,
         Action::Echo(fault) => fault,
@@ -146,12 +146,12 @@ impl World {
             let target = action.target().and_then(|target| self.intended_member(&action, target, triggering_node));
             self.trace(TraceEvent::PlanAction { line, action: action.clone(), target });
         }
-        let leader = self.resolve(Target::Leader, None);
+        let leader = self.resolve_target(Target::Leader, None);
         let rejections = self.budget_rejections();
         if self.script.is_active {
             self.await_effect(line);
         }
-        let idle_reason = self.reason_for_idle_fault(&action, triggering_node);
+        let idle_reason = self.reason_fault_is_redundant(&action, triggering_node);
         if idle_reason.is_none() && self.perform_action(line, action, triggering_node) {
             self.outcome.fired[line] = true;
         } else {
@@ -159,7 +159,7 @@ impl World {
                 self.reason_for_no_effect(line, triggering_node, self.budget_rejections() > rejections)
             });
             self.outcome.skipped.insert(line, reason);
-            self.trace(TraceEvent::NoEffect { line, why: reason });
+            self.trace(TraceEvent::NoEffect { line, reason });
         }
         if self.script.is_active {
             self.on_line_performed(line, leader);
@@ -168,7 +168,7 @@ impl World {
 
     /// The number of faults that the fault budget has rejected so far.
     fn budget_rejections(&self) -> u64 {
-        [Counter::RotRefused, Counter::LiesRefused, Counter::CopiesRefused]
+        [Counter::BitRotOverBudget, Counter::FalseSyncsOverBudget, Counter::OldCopiesOverBudget]
             .map(|counter| self.outcome.counters.get(counter))
             .iter()
             .sum()
@@ -177,12 +177,15 @@ impl World {
     /// Explains why a line of the plan had no effect. `is_rejected` says whether the fault budget rejected it.
     fn reason_for_no_effect(&self, line: usize, triggering_node: Option<NodeId>, is_rejected: bool) -> &'static str {
         let action = &self.scenario.plan[line].action;
-        let target =
-            action.target().map(|target| Some(&self.processes[usize::from(self.resolve(target, triggering_node)?.0)]));
+        let target = action
+            .target()
+            .map(|target| Some(&self.processes[usize::from(self.resolve_target(target, triggering_node)?.0)]));
         match (action, target) {
             _ if self.scenario.is_lifecycle => "the state of the machines does not allow it at that time",
             _ if is_rejected && !self.scenario.cluster.is_unsafe => EXCEEDS_FAULT_BUDGET,
-            _ if action.names_role() && self.resolve(Target::Leader, None).is_none() => "no member leads at that time",
+            _ if action.targets_by_role() && self.resolve_target(Target::Leader, None).is_none() => {
+                "no member leads at that time"
+            }
             (Action::Client { .. } | Action::Lock { .. }, _) if self.system_under_test.is_some() => {
                 "the service is not the store"
             }
@@ -195,7 +198,7 @@ impl World {
             }
             (Action::CrashAll(_), _) => "all members are down",
             (Action::Restart(_), _) => "the member is running",
-            (Action::Rot(_) | Action::MakeReadable(_), _) => "the disk has no such bytes at that time",
+            (Action::BitRot(_) | Action::MakeReadable(_), _) => "the disk has no such bytes at that time",
             (Action::RestoreDisk(_), _) => "the disk has no copy that can be restored",
             (_, Some(Some(process))) if !process.is_running() => "the member is down",
             (_, Some(Some(process))) if process.paused => "the member is paused",
@@ -207,7 +210,7 @@ impl World {
 
     /// Performs the action of a plan line. Returns whether it had an effect.
     fn perform_action(&mut self, line: usize, action: Action, triggering_node: Option<NodeId>) -> bool {
-        let target = match action.target().map(|target| self.resolve_for(&action, target, triggering_node)) {
+        let target = match action.target().map(|target| self.resolve_action_target(&action, target, triggering_node)) {
             Some(None) => return false,
             Some(found) => found,
             None => None,
@@ -238,8 +241,8 @@ impl World {
         let target = occurrence.target.map(|(node, _)| (node, self.processes[usize::from(node.0)].incarnation));
         let occurrence = Occurrence { target, ..occurrence };
         self.disturb_target(action, occurrence);
-        let Some(fault) = behaviour(action) else { return false };
-        self.emit(Kind::FaultActed(action));
+        let Some(fault) = fault_of(action) else { return false };
+        self.emit(Kind::FaultBeganOrEnded(action));
         let had_effect = fault.begin(self, occurrence);
         if had_effect {
             let time = action.fault_duration().and_then(|fault_duration| fault_duration.time);
@@ -260,8 +263,8 @@ impl World {
             return;
         }
         self.disturb_target(&action, occurrence);
-        let Some(fault) = behaviour(&action) else { return };
-        self.emit(Kind::FaultActed(&action));
+        let Some(fault) = fault_of(&action) else { return };
+        self.emit(Kind::FaultBeganOrEnded(&action));
         let flap = action.fault_duration().and_then(|fault_duration| fault_duration.flap);
         let next = flap.filter(|flap| occurrence.nth + 1 < flap.times);
         if fault.end(self, occurrence, next.is_none())
@@ -285,7 +288,7 @@ impl World {
     }
 
     /// If the run is traced, describes the beginning or the end of a member's fault.
-    pub(super) fn describe(&mut self, node: NodeId, text: impl FnOnce() -> FaultText) {
+    pub(super) fn trace_member_fault(&mut self, node: NodeId, text: impl FnOnce() -> FaultText) {
         if self.is_traced() {
             self.trace(TraceEvent::Fault { node, text: text() });
         }

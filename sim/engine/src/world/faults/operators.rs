@@ -7,7 +7,7 @@ use crate::{
     oracles::Kind,
     outcome::Counter,
     scenario::faults::Inspect,
-    world::{World, client::OperationRecord, client_driver::OPERATOR, workload::WorldEvent},
+    world::{World, client::OperationRecord, client_driver::OPERATOR_CONNECTION, workload::WorldEvent},
 };
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
@@ -32,7 +32,7 @@ impl Fault for Inspect {
         for request in inspection_requests().into_iter().chain(world.duplicate_writes()) {
             world.send_operator_request(occurrence.node(), request);
         }
-        world.notify(WorldEvent::Inspected(occurrence.node()));
+        world.notify_workloads(WorldEvent::Inspected(occurrence.node()));
         true
     }
 }
@@ -66,10 +66,10 @@ impl World {
         }
         let Some(request) = self.round_trip(request) else { return };
         self.outcome.coverage.record_request(&request);
-        self.ghost().on_request(node, OPERATOR, &request);
-        self.emit(Kind::Requested { id: node, connection: OPERATOR, request: &request });
+        self.ghost().on_request(node, OPERATOR_CONNECTION, &request);
+        self.emit(Kind::RequestReceived { id: node, connection: OPERATOR_CONNECTION, request: &request });
         self.emit(Kind::OperatorRequested);
-        self.step_node(node, Input::Client { connection: OPERATOR, request }, None);
+        self.step_node(node, Input::Client { connection: OPERATOR_CONNECTION, request }, None);
     }
 
     /// Handles a response to the operator: records the outcome of a leadership transfer, or continues a backup. All of
@@ -84,11 +84,11 @@ impl World {
             ClientResponse::Done { tag: TRANSFER_TAG } => CoveragePoint::TransferDone,
             ClientResponse::Rejected { request: RequestKey::Tag(TRANSFER_TAG), rejection } => match rejection {
                 Rejection::NoTransfer(_) => CoveragePoint::TransferRefused,
-                Rejection::Deposed { .. } => CoveragePoint::TransferLost,
+                Rejection::Deposed { .. } => CoveragePoint::TransferTimedOut,
                 _ => return,
             },
             ClientResponse::Snapshot { .. } | ClientResponse::SnapshotBlock { .. } => {
-                return self.notify(WorldEvent::SnapshotResponse { id: node, response });
+                return self.notify_workloads(WorldEvent::SnapshotResponse { id: node, response });
             }
             _ => return,
         };

@@ -32,7 +32,7 @@ impl NewDisk {
 impl Fault for AutoReplace {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
-        if !world.try_allow_automatic_replacement(node) || !world.join(node) {
+        if !world.try_allow_automatic_replacement(node) || !world.join_with_empty_disk(node) {
             return false;
         }
         let new_disk = NewDisk { replace_after: self.after, started_at: Time::ZERO, has_requested: false };
@@ -57,13 +57,13 @@ impl World {
         let knows_another = |client: &SimClient| client.members.iter().any(|member| others.contains(*member));
         let is_bootstrapped = self.is_bootstrapped_at(others);
         self.budget.may_wipe(id, is_bootstrapped)
-            || is_bootstrapped && self.clients.iter().all(knows_another) && self.budget.suspend(id)
+            || is_bootstrapped && self.clients.iter().all(knows_another) && self.budget.try_suspend(id)
     }
 
     pub(in crate::world) fn check_vote_request(&mut self, id: NodeId, request: VoteRequest) {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
-        let local_time = process.clock.at(now);
+        let local_time = process.clock.local_time_at(now);
         match process.new_disk.as_mut().filter(|new_disk| local_time >= new_disk.started_at + new_disk.replace_after) {
             _ if request != VoteRequest::Replace => {}
             None => self.report_violation(Oracle::Change, format!("{id} asks too early for the vote of its old disk")),
@@ -71,7 +71,7 @@ impl World {
             Some(NewDisk { has_requested, .. }) => {
                 *has_requested = true;
                 process.has_requested_vote = true;
-                self.describe(id, || FaultText {
+                self.trace_member_fault(id, || FaultText {
                     label: "asks for the vote",
                     trace: "asks for the vote of its old disk".into(),
                     explanation: format!("{id} asks for the vote, because its old disk has been silent long enough."),
@@ -81,14 +81,16 @@ impl World {
     }
 
     /// Tells the oracles which changes a leader may make by itself when it wakes.
-    pub(in crate::world) fn expect_replacements(&mut self, leader: NodeId) {
+    pub(in crate::world) fn allow_automatic_replacements(&mut self, leader: NodeId) {
         let requesters = self.processes.iter().filter(|process| process.has_requested_vote);
         let requesters: NodeSet = requesters.map(|process| process.id).collect();
         if requesters.is_empty() {
             return;
         }
         let process = &self.processes[usize::from(leader.0)];
-        let Some(membership) = process.leading.and(process.node.as_ref()).map(|node| node.membership()) else { return };
+        let Some(membership) = process.led_view.and(process.node.as_ref()).map(|node| node.membership()) else {
+            return;
+        };
         for id in requesters.iter().filter(|id| membership.learners.contains_key(id)) {
             if let Ok(Some(change)) = membership.edited(&Edit { replace: NodeSet::only(id), ..Edit::default() }) {
                 self.emit(Kind::ChangeRequested(&change));

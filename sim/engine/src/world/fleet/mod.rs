@@ -59,29 +59,29 @@ pub(super) struct Fleet {
     machines: Vec<Machine>,
     sockets: Vec<sockets::Socket>,
     backup: Option<service::Machine<AnyService>>,
-    truth: rules::GroundTruth,
+    ground_truth: rules::GroundTruth,
 }
 
 /// The state of a machine, apart from its [`Process`](super::process::Process), which holds the node and the journal.
 struct Machine {
-    image: Image,
-    copy: Option<(Image, SimDisk)>,
+    image: MachineImage,
+    copy: Option<(MachineImage, SimDisk)>,
     /// `None` while no process runs.
     driver: Option<Driver>,
 }
 
 /// What a copy of a machine, such as a VM snapshot, contains in addition to the journal.
 #[derive(Clone)]
-struct Image {
+struct MachineImage {
     /// The address that the member announces. A clone announces that of its original.
     address: NodeId,
     command: CommandLine,
-    directory: Directory,
+    directory: DataDirectory,
 }
 
 /// The contents of a data directory, apart from the journal.
 #[derive(Clone, Default)]
-struct Directory {
+struct DataDirectory {
     metadata: Option<Metadata>,
     backup: Option<service::Machine<AnyService>>,
     history: rules::DirectoryHistory,
@@ -90,7 +90,7 @@ struct Directory {
 /// The state of the driver in a running process.
 #[derive(Default)]
 struct Driver {
-    start: startup::Start,
+    start: startup::StartupProgress,
     /// Present once the node is open.
     gate: Option<Gate>,
     sockets: BTreeSet<usize>,
@@ -98,7 +98,7 @@ struct Driver {
     /// For each other member: the machine at its address, and the last time at which there was a link to it.
     peers: BTreeMap<NodeId, (NodeId, Time)>,
     ticks: u64,
-    observed: rules::Observed,
+    observed: rules::ProcessObservations,
 }
 
 /// An item that the fleet has put into the event queue.
@@ -124,16 +124,20 @@ impl World {
         let members: NodeSet = self.scenario.cluster.initial_members().into_iter().collect();
         let machine = |address| {
             let command = CommandLine { members, ..CommandLine::of(Mode::New) };
-            Machine { image: Image { address, command, directory: Directory::default() }, copy: None, driver: None }
+            Machine {
+                image: MachineImage { address, command, directory: DataDirectory::default() },
+                copy: None,
+                driver: None,
+            }
         };
-        self.fleet = Fleet { machines: self.machine_names().map(machine).collect(), ..Fleet::default() };
+        self.fleet = Fleet { machines: self.machine_ids().map(machine).collect(), ..Fleet::default() };
         while self.outcome.violation.is_none() {
             if !(self.advance_fleet(self.script.deadline()) || self.script.is_active && self.on_script_deadline()) {
                 break;
             }
             self.advance_script();
         }
-        if let Liveness::Core { within, .. } = self.scenario.liveness
+        if let Liveness::StableMembers { within, .. } = self.scenario.liveness
             && self.outcome.violation.is_none()
             && !self.is_recording_only()
         {
@@ -144,7 +148,7 @@ impl World {
     /// Processes the next item. Returns false if none is due by `until`.
     fn advance_fleet(&mut self, until: Time) -> bool {
         let Some(item) = self.queue.take(until) else {
-            self.queue.skip_to(until);
+            self.queue.advance_to(until);
             return false;
         };
         if self.discard_if_stale(&item) {
@@ -154,7 +158,7 @@ impl World {
         assert!(self.outcome.events <= self.events_max(), "too many events per simulated second");
         self.fold_digest(self.now().0 ^ item.fingerprint());
         match item {
-            Scheduled::Line { line, triggering_node } => self.run_plan_line(line, triggering_node),
+            Scheduled::PlanLine { line, triggering_node } => self.run_plan_line(line, triggering_node),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
             Scheduled::Start { node, incarnation } if self.incarnation_of(node) == incarnation => {
                 _ = self.start_process(node)
@@ -162,10 +166,10 @@ impl World {
             Scheduled::EndOfIteration { node } | Scheduled::Timer { node } => self.feed_input(node, Input::Wake),
             Scheduled::DiskDone { node, op } => self.complete_disk_operation(node.0, op),
             Scheduled::Fleet { node: (machine_id, incarnation), step } => match step {
-                FleetStep::Arrive { socket, message_id, frame } => self.arrive(socket, message_id, *frame),
+                FleetStep::Arrive { socket, message_id, frame } => self.on_frame_arrival(socket, message_id, *frame),
                 _ if self.incarnation_of(machine_id) != incarnation || !self.has_process(machine_id) => {}
                 FleetStep::Startup => self.continue_startup(machine_id),
-                FleetStep::Tick => self.tick(machine_id),
+                FleetStep::Tick => self.tick_process(machine_id),
                 FleetStep::StoreMetadata => {
                     self.directory(machine_id).metadata =
                         self.driver(machine_id).gate.as_ref().map(|gate| gate.metadata.clone());
@@ -178,7 +182,7 @@ impl World {
 
     /// Does the periodic work of a process: checks the oracles, maintains connections, and once a second sends
     /// requests.
-    fn tick(&mut self, machine_id: NodeId) {
+    fn tick_process(&mut self, machine_id: NodeId) {
         self.schedule_fleet_step(TICK, machine_id, FleetStep::Tick);
         self.driver(machine_id).ticks += 1;
         self.check_machine(machine_id);
@@ -194,8 +198,10 @@ impl World {
     pub(super) fn act_on_fleet(&mut self, action: &Action, target: Option<NodeId>) -> Option<bool> {
         if let Action::CrashAll(all) = action {
             return Some(
-                self.machine_names()
-                    .filter(|machine_id| self.kill(*machine_id, all.power.0, all.restart_after))
+                self.machine_ids()
+                    .filter(|machine_id| {
+                        self.kill_process(*machine_id, all.crash_kind.is_power_loss(), all.restart_after)
+                    })
                     .count()
                     > 0,
             );
@@ -203,7 +209,9 @@ impl World {
         let machine_id = target?;
         let position = usize::from(machine_id.0);
         match action {
-            Action::Crash(crash) => return Some(self.kill(machine_id, crash.power.0, crash.restart_after)),
+            Action::Crash(crash) => {
+                return Some(self.kill_process(machine_id, crash.crash_kind.is_power_loss(), crash.restart_after));
+            }
             Action::Restart(_) => return Some(self.start_process(machine_id)),
             Action::Resume(_) => return Some(self.lift_quarantine(machine_id)),
             Action::AddMember(_) => {
@@ -211,11 +219,11 @@ impl World {
                     self.resolve_leader().is_some_and(|leader| self.prepare_for_new_member(leader, machine_id)),
                 );
             }
-            Action::StartMember(start) => self.start_with(machine_id, start.command),
-            Action::TakeOver(_) => self.command_takeover(machine_id),
+            Action::StartMember(start) => self.start_with_command(machine_id, start.command),
+            Action::TakeOver(_) => self.run_takeover_command(machine_id),
             Action::WipeDisk(_) => self.wipe_directory(machine_id),
             Action::SaveBackup(_) => {
-                self.fleet.backup = self.survivor(machine_id).map(|survivor| survivor.into_successor().1);
+                self.fleet.backup = self.open_survivor(machine_id).map(|survivor| survivor.into_successor().1);
                 return Some(self.fleet.backup.is_some());
             }
             Action::UnpackBackup(_) if self.fleet.backup.is_none() => return Some(false),
@@ -226,12 +234,12 @@ impl World {
             Action::CopyDisk(_) => self.fleet.machines[position].copy = Some(self.take_image(machine_id)),
             Action::RestoreDisk(_) => {
                 return Some(
-                    self.machine(machine_id).copy.clone().map(|copy| self.put_image(machine_id, copy)).is_some(),
+                    self.machine(machine_id).copy.clone().map(|copy| self.restore_image(machine_id, copy)).is_some(),
                 );
             }
             Action::CloneMember(_) => {
                 let last = NodeId(self.scenario.cluster.nodes - 1);
-                self.put_image(last, self.take_image(machine_id));
+                self.restore_image(last, self.take_image(machine_id));
                 self.start_process(last);
             }
             _ => return None,
@@ -239,15 +247,15 @@ impl World {
         Some(true)
     }
 
-    fn take_image(&self, machine_id: NodeId) -> (Image, SimDisk) {
+    fn take_image(&self, machine_id: NodeId) -> (MachineImage, SimDisk) {
         let mut disk = self.processes[usize::from(machine_id.0)].disk.clone();
         disk.crash_process(|_, steps| steps);
         (self.machine(machine_id).image.clone(), disk)
     }
 
-    fn put_image(&mut self, machine_id: NodeId, (image, mut disk): (Image, SimDisk)) {
-        self.kill(machine_id, true, Some(STEP_TIME));
-        self.fleet.truth.copied_disks.extend(identity_in(&mut disk).map(|identity| identity.nonce));
+    fn restore_image(&mut self, machine_id: NodeId, (image, mut disk): (MachineImage, SimDisk)) {
+        self.kill_process(machine_id, true, Some(STEP_TIME));
+        self.fleet.ground_truth.copied_disks.extend(identity_in(&mut disk).map(|identity| identity.directory_id));
         let original = image.address;
         self.fleet.machines[usize::from(machine_id.0)].image = image;
         self.processes[usize::from(machine_id.0)].disk = disk;
@@ -257,18 +265,18 @@ impl World {
     }
 
     fn wipe_directory(&mut self, machine_id: NodeId) {
-        self.kill(machine_id, false, Some(STEP_TIME));
+        self.kill_process(machine_id, false, Some(STEP_TIME));
         self.processes[usize::from(machine_id.0)].disk.wipe();
-        *self.directory(machine_id) = Directory::default();
+        *self.directory(machine_id) = DataDirectory::default();
         self.outcome.counters.count(Counter::DisksWiped);
         self.trace_machine(machine_id, "wiped", || "loses its data directory".into());
     }
 
     /// Crashes the process on a machine. Returns false if there is none.
-    fn kill(&mut self, machine_id: NodeId, lost_power: bool, restart_after: Option<Nanos>) -> bool {
+    fn kill_process(&mut self, machine_id: NodeId, lost_power: bool, restart_after: Option<Nanos>) -> bool {
         let had_process = self.has_process(machine_id);
         if had_process {
-            self.outcome.counters.count(if lost_power { Counter::CrashesPower } else { Counter::CrashesProcess });
+            self.outcome.counters.count(if lost_power { Counter::PowerLosses } else { Counter::ProcessCrashes });
             self.trace(TraceEvent::Crashed { node: machine_id, lost_power });
             self.end_process(machine_id, lost_power);
             self.schedule_after(
@@ -284,13 +292,18 @@ impl World {
         let process = &mut self.processes[usize::from(machine_id.0)];
         process.node = None;
         process.deadline = None;
-        process.leading = None;
+        process.led_view = None;
         process.device_reads.clear();
         if lost_power {
             self.lose_power(machine_id);
         } else {
             process.disk.crash_process(|unsynced, steps| {
-                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(machine_id, unsynced)) as usize
+                choose.between(
+                    0,
+                    steps as u64,
+                    Stream::TornSectors,
+                    &Self::unsynced_write_rng_key(machine_id, unsynced),
+                ) as usize
             });
         }
         self.close_sockets(machine_id, lost_power);
@@ -306,7 +319,7 @@ impl World {
 
     /// Traces a sentence that begins with the name of the machine.
     fn trace_machine(&mut self, machine_id: NodeId, label: &'static str, text: impl Fn() -> String) {
-        self.describe(machine_id, || FaultText {
+        self.trace_member_fault(machine_id, || FaultText {
             label,
             trace: text(),
             explanation: format!("{machine_id} {}.", text()),
@@ -317,7 +330,7 @@ impl World {
         UnixTime::from_nanos(FIRST_UNIX_NS + self.now().0)
     }
 
-    fn machine_names(&self) -> impl Iterator<Item = NodeId> + use<> {
+    fn machine_ids(&self) -> impl Iterator<Item = NodeId> + use<> {
         (0..self.scenario.cluster.nodes).map(NodeId)
     }
 
@@ -337,7 +350,7 @@ impl World {
         self.machine(machine_id).driver.is_some()
     }
 
-    fn directory(&mut self, machine_id: NodeId) -> &mut Directory {
+    fn directory(&mut self, machine_id: NodeId) -> &mut DataDirectory {
         &mut self.fleet.machines[usize::from(machine_id.0)].image.directory
     }
 

@@ -30,9 +30,9 @@ impl World {
     /// down, or if one of those lines stops it.
     fn with_triggers(&mut self, event: Option<ProtocolEvent>, act: impl FnOnce(&mut Self)) {
         let Some(event) = event else { return act(self) };
-        if self.node_at(event.node).is_some() && self.trigger(&event, true) {
+        if self.node_at(event.node).is_some() && self.trigger_before(&event) {
             act(self);
-            self.trigger(&event, false);
+            self.trigger_after(&event);
         }
     }
 
@@ -69,14 +69,14 @@ impl World {
         if is_quarantined && !was_quarantined {
             self.close_sockets(machine_id, false);
         }
-        self.schedule(machine_id);
+        self.schedule_node_timer(machine_id);
     }
 
     fn perform_output(&mut self, machine_id: NodeId, output: Output) {
         match output {
             Output::Send { to, message } => self.send_to_peers(machine_id, to, &message),
             Output::Disk { op, action } => self.with_triggers(Some(event_at(machine_id, EventKind::Writes)), |world| {
-                world.submit(machine_id, world.incarnation_of(machine_id), op, action);
+                world.submit_disk_operation(machine_id, world.incarnation_of(machine_id), op, action);
             }),
             Output::Reply { connection, response } => self.handle_response(machine_id, connection, &response),
             Output::Newcomer { peer, start, rejection } => {
@@ -110,8 +110,8 @@ impl World {
 
     fn record_node_event(&mut self, machine_id: NodeId, node_event: NodeEvent) {
         match &node_event {
-            NodeEvent::Leading { view, .. } => self.processes[usize::from(machine_id.0)].leading = Some(*view),
-            NodeEvent::SteppedDown { .. } => self.processes[usize::from(machine_id.0)].leading = None,
+            NodeEvent::Leading { view, .. } => self.processes[usize::from(machine_id.0)].led_view = Some(*view),
+            NodeEvent::SteppedDown { .. } => self.processes[usize::from(machine_id.0)].led_view = None,
             NodeEvent::Quarantined(reason) => self.check_quarantine(machine_id, reason),
             NodeEvent::Bootstrapped { .. } => self.record_disk(machine_id),
             _ => {}
@@ -138,7 +138,7 @@ impl World {
         self.feed_input(machine_id, Input::Disk { op, result });
     }
 
-    pub(super) fn request(&mut self, machine_id: NodeId, connection: ConnectionId, body: impl Into<Body>) {
+    pub(super) fn submit_fleet_request(&mut self, machine_id: NodeId, connection: ConnectionId, body: impl Into<Body>) {
         self.feed_input(
             machine_id,
             Input::Client { connection, request: ClientRequest::new(self.now().0, body.into()) },
@@ -159,7 +159,7 @@ impl World {
         let read = Body::Read { mode, payload: encode_list(&[Operation::get(b"k")]).into() };
         for body in [read].into_iter().chain((leads || is_quarantined).then_some(Body::Register)) {
             self.outcome.operations += 1;
-            self.request(machine_id, ConnectionId(self.outcome.operations), body);
+            self.submit_fleet_request(machine_id, ConnectionId(self.outcome.operations), body);
         }
     }
 
@@ -171,7 +171,7 @@ impl World {
                 let sequence = Sequence(1);
                 let acked = Sequence(0);
                 let timeout = Nanos::FOREVER;
-                return self.request(
+                return self.submit_fleet_request(
                     machine_id,
                     connection,
                     Body::Write { session, sequence, acked, timeout, payload },
@@ -185,7 +185,7 @@ impl World {
             ClientResponse::Rejected { .. } => return self.outcome.counters.count(Counter::AllNotDone),
             _ => return,
         }
-        self.outcome.counters.count(Counter::AllAnswered);
+        self.outcome.counters.count(Counter::AllReplied);
     }
 
     fn trace_write(&mut self, number: u32, request: String) {
@@ -199,7 +199,7 @@ impl World {
                 origin: Origin::Workload,
                 needs_quorum: true,
             });
-            self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some("OK".into()) });
+            self.trace(TraceEvent::OperationEnded { client, number, outcome, reason: Some("OK".into()) });
         }
     }
 }

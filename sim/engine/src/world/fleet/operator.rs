@@ -38,16 +38,16 @@ type Reports = BTreeMap<NodeId, Report>;
 #[derive(Default)]
 struct Operator {
     /// The cluster that the operator has decided to keep.
-    kept_cluster: Option<ClusterId>,
+    chosen_cluster: Option<ClusterId>,
     /// The procedures that have been applied, each with its machine and cluster.
-    done: BTreeSet<(&'static str, NodeId, Option<ClusterId>)>,
+    applied_procedures: BTreeSet<(&'static str, NodeId, Option<ClusterId>)>,
 }
 
 impl World {
     /// Heals all faults and runs the operator. Reports a violation unless service is restored within `within`.
     pub(super) fn restore_service(&mut self, within: Nanos) {
         let began = self.now();
-        let nodes = self.machine_names().collect();
+        let nodes = self.machine_ids().collect();
         self.outcome.checks.count(Oracle::Liveness);
         self.phase = Phase::Liveness(began + within);
         self.plan.clear();
@@ -64,7 +64,7 @@ impl World {
                 self.trace_operator(format!(
                     "switches off {machine_id}, which announces the address of another machine"
                 ));
-                self.kill(machine_id, false, None);
+                self.kill_process(machine_id, false, None);
             }
         }
         while self.outcome.violation.is_none() {
@@ -72,7 +72,7 @@ impl World {
                 nodes.iter().filter_map(|machine_id| Some((machine_id, self.node_at(machine_id)?.report()))).collect();
             let leaders = reports.iter().filter(|(_, report)| report.status.role == ReportedRole::Leader);
             let leader = leaders
-                .max_by_key(|(_, report)| (report.status.cluster == operator.kept_cluster, report.status.revision));
+                .max_by_key(|(_, report)| (report.status.cluster == operator.chosen_cluster, report.status.revision));
             if self.now() >= began + within {
                 let states: Vec<_> = reports
                     .iter()
@@ -81,14 +81,14 @@ impl World {
                 let text = format!("the operator knows no further recovery procedure: {}", states.join(", "));
                 self.report_violation(Oracle::Liveness, text);
             } else if let Some((&machine_id, _)) = reports.iter().find(|(machine_id, report)| {
-                is_superseded(report) && operator.done.insert(("restart", **machine_id, None))
+                is_superseded(report) && operator.applied_procedures.insert(("restart", **machine_id, None))
             }) {
                 self.trace_operator(format!(
                     "restarts {machine_id}, because a member has met a later start of its disk"
                 ));
-                self.kill(machine_id, false, Some(POLL_INTERVAL));
+                self.kill_process(machine_id, false, Some(POLL_INTERVAL));
             } else if let Some((leader, report)) = leader {
-                operator.kept_cluster = report.status.cluster;
+                operator.chosen_cluster = report.status.cluster;
                 waits_since = self.now();
                 if self.bring_into_cluster(&mut operator, &reports, *leader, began) {
                     return;
@@ -117,7 +117,7 @@ impl World {
         let membership = self.node_at(leader).expect("it has reported").membership();
         for (machine_id, Report { status, .. }) in reports {
             let is_elsewhere = |disk: &MembershipEntry| {
-                disk.nonce == self.disk_at(*machine_id) && id_at(&membership, *machine_id).is_none()
+                disk.nonce == self.directory_id_at(*machine_id) && member_id_at(&membership, *machine_id).is_none()
             };
             if membership.voters.get(&status.node).is_some_and(is_elsewhere) {
                 let edit = Edit { moves: [(status.node, addresses_of(*machine_id))].into(), ..Edit::default() };
@@ -137,12 +137,12 @@ impl World {
             } else {
                 "stop a forked voter"
             };
-            if report.status.cluster == operator.kept_cluster
-                && operator.done.insert((task, *machine_id, operator.kept_cluster))
+            if report.status.cluster == operator.chosen_cluster
+                && operator.applied_procedures.insert((task, *machine_id, operator.chosen_cluster))
             {
                 self.trace_operator(format!("stops {machine_id}, so that no new disk copies its side of the fork"));
-                self.kill(*machine_id, false, None);
-                operator.done.remove(&("join", *machine_id, operator.kept_cluster));
+                self.kill_process(*machine_id, false, None);
+                operator.applied_procedures.remove(&("join", *machine_id, operator.chosen_cluster));
                 return false;
             }
         }
@@ -150,13 +150,13 @@ impl World {
         let mut is_done = true;
         for machine_id in voters.chain(self.scenario.cluster.initial_members()).collect::<NodeSet>().iter() {
             let fits = |report: &&Report| {
-                report.status.cluster == operator.kept_cluster
+                report.status.cluster == operator.chosen_cluster
                     && report.quarantine.is_none()
                     && !report.forks.contains(&membership.node)
             };
             let voter =
                 reports.get(&machine_id).filter(fits).and_then(|report| membership.voters.get(&report.status.node));
-            let votes = voter.is_some_and(|disk| disk.nonce == self.disk_at(machine_id));
+            let votes = voter.is_some_and(|disk| disk.nonce == self.directory_id_at(machine_id));
             is_done &= votes && self.driver(machine_id).observed.served_at > since;
             let is_rejected = reports
                 .get(&machine_id)
@@ -166,13 +166,13 @@ impl World {
             }
             // Exercise both ways to become a voter, depending on the seed: through a reservation, or as the replacement
             // of a lost disk.
-            let replaces = id_at(&membership, machine_id).is_some() && self.scenario.seed.is_multiple_of(2);
+            let replaces = member_id_at(&membership, machine_id).is_some() && self.scenario.seed.is_multiple_of(2);
             let is_reserved = membership
                 .reservations
                 .values()
                 .any(|reservation| machine_at(&reservation.addresses) == Some(machine_id));
-            let task = ("join", machine_id, operator.kept_cluster);
-            if operator.done.contains(&task) {
+            let task = ("join", machine_id, operator.chosen_cluster);
+            if operator.applied_procedures.contains(&task) {
                 // The reservation may have promoted the machine's former disk just before it was wiped.
                 if voter.is_some() && !votes && !replaces {
                     let edit = Edit { replace: NodeSet::only(reports[&machine_id].status.node), ..Edit::default() };
@@ -183,20 +183,23 @@ impl World {
                 self.prepare_for_new_member(leader, machine_id);
                 continue;
             }
-            operator.done.insert(task);
+            operator.applied_procedures.insert(task);
             self.trace_operator(format!("lets {machine_id} join the cluster of {leader}"));
             let quarantine = reports.get(&machine_id).and_then(|report| report.quarantine.as_ref());
             if replaces || !matches!(quarantine, Some(Quarantine::ClusterConflict(_))) {
                 self.wipe_directory(machine_id);
             }
             let mode = if replaces { Mode::Auto } else { Mode::Existing };
-            self.start_with(machine_id, CommandLine { members: NodeSet::only(leader), ..CommandLine::of(mode) });
+            self.start_with_command(
+                machine_id,
+                CommandLine { members: NodeSet::only(leader), ..CommandLine::of(mode) },
+            );
         }
         is_done
     }
 
     pub(super) fn resolve_leader(&self) -> Option<NodeId> {
-        let leaders = self.processes.iter().filter(|process| process.leading.is_some());
+        let leaders = self.processes.iter().filter(|process| process.led_view.is_some());
         leaders.max_by_key(|process| process.node.as_ref().map(|node| node.status().revision)).map(|process| process.id)
     }
 
@@ -211,7 +214,7 @@ impl World {
             promotes: true,
             role: iosdb_core::ConfiguredRole::Voter,
         };
-        let (edit, text) = match id_at(&membership, machine_id) {
+        let (edit, text) = match member_id_at(&membership, machine_id) {
             Some(id) => (Edit { remove: NodeSet::only(id), ..Edit::default() }, "remove the member"),
             None => (Edit { reserve: [(free_id, reservation)].into(), ..Edit::default() }, "expect a member"),
         };
@@ -223,7 +226,11 @@ impl World {
             return false;
         };
         self.trace_machine(leader, "members", || format!("is asked to {text}"));
-        self.request(leader, ConnectionId(0), Admin::ChangeMembers { change: Box::new(change), force: true });
+        self.submit_fleet_request(
+            leader,
+            ConnectionId(0),
+            Admin::ChangeMembers { change: Box::new(change), force: true },
+        );
         true
     }
 
@@ -242,16 +249,18 @@ impl World {
     /// Tries to get a leader when there has been none for `LEADER_TIMEOUT`.
     fn recover_cluster(&mut self, operator: &mut Operator, reports: &Reports) {
         // A member that is started on a sealed disk tells the operator to repeat the takeover.
-        if let Some(machine_id) = self.machine_names().find(|machine_id| {
+        if let Some(machine_id) = self.machine_ids().find(|machine_id| {
             self.machine(*machine_id).image.address == *machine_id
                 && self.is_sealed(*machine_id)
-                && operator.done.insert(("repeat", *machine_id, None))
+                && operator.applied_procedures.insert(("repeat", *machine_id, None))
         }) {
             self.trace_operator(format!("repeats the takeover on {machine_id}"));
-            return self.command_takeover(machine_id);
+            return self.run_takeover_command(machine_id);
         }
-        let served = reports.iter().filter(|(_, report)| report.status.view > View::ZERO && report.status.last.0 > 0);
-        let Some((&freshest, report)) = served.max_by_key(|(_, report)| (report.status.revision, report.status.last))
+        let served =
+            reports.iter().filter(|(_, report)| report.status.view > View::ZERO && report.status.last_index.0 > 0);
+        let Some((&freshest, report)) =
+            served.max_by_key(|(_, report)| (report.status.revision, report.status.last_index))
         else {
             return self.bootstrap_again(operator, reports);
         };
@@ -260,14 +269,15 @@ impl World {
         for (&machine_id, report) in reports {
             if report.status.cluster != cluster {
                 self.trace_operator(format!("switches off {machine_id}, which is not in the cluster of {freshest}"));
-                self.kill(machine_id, false, None);
-            } else if report.quarantine.is_some() && operator.done.insert(("resume", machine_id, cluster)) {
+                self.kill_process(machine_id, false, None);
+            } else if report.quarantine.is_some() && operator.applied_procedures.insert(("resume", machine_id, cluster))
+            {
                 has_lifted |= self.lift_quarantine(machine_id);
             }
         }
-        if !has_lifted && operator.done.insert(("take over", freshest, cluster)) {
+        if !has_lifted && operator.applied_procedures.insert(("take over", freshest, cluster)) {
             self.trace_operator(format!("finds no leader, and takes over on {freshest}, which is the freshest"));
-            self.command_takeover(freshest);
+            self.run_takeover_command(freshest);
         }
     }
 
@@ -286,14 +296,17 @@ impl World {
                 && status.reachable.len() * 2 > status.members.len()
                 && status.members.iter().all(|id| status.reachable.contains(id) || is_emptied(id))
         });
-        if will_begin || !operator.done.insert(("begin again", NodeId(0), None)) {
+        if will_begin || !operator.applied_procedures.insert(("begin again", NodeId(0), None)) {
             return;
         }
         self.trace_operator("finds no data, and begins again with another token".into());
         let members: NodeSet = self.scenario.cluster.initial_members().into_iter().collect();
         for machine_id in members.iter() {
             self.wipe_directory(machine_id);
-            self.start_with(machine_id, CommandLine { members, token: Some(NEW_TOKEN), ..CommandLine::of(Mode::New) });
+            self.start_with_command(
+                machine_id,
+                CommandLine { members, token: Some(NEW_TOKEN), ..CommandLine::of(Mode::New) },
+            );
         }
     }
 }
@@ -305,6 +318,6 @@ fn is_superseded(report: &Report) -> bool {
         && matches!(report.rejection, Some((_, LinkRejection::Incarnation | LinkRejection::OldCopy)))
 }
 
-fn id_at(membership: &Membership, machine_id: NodeId) -> Option<NodeId> {
+fn member_id_at(membership: &Membership, machine_id: NodeId) -> Option<NodeId> {
     membership.voters.iter().find(|(_, disk)| machine_at(&disk.addresses) == Some(machine_id)).map(|(id, _)| *id)
 }

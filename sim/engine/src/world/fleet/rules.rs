@@ -32,17 +32,17 @@ pub(super) struct GroundTruth {
     /// The disks that were rolled back or cloned.
     pub copied_disks: BTreeSet<DataDirectoryId>,
     disks: BTreeSet<(ClusterId, DataDirectoryId)>,
-    writes: Vec<Write>,
+    writes: Vec<AcknowledgedWrite>,
     highest_revision: Revision,
     /// Each cluster that was taken over, with the disk on which the takeover ran.
     takeovers: Vec<(ClusterId, DataDirectoryId)>,
 }
 
 /// An acknowledged write.
-struct Write {
+struct AcknowledgedWrite {
     key: String,
     cluster: Option<ClusterId>,
-    at: Time,
+    acknowledged_at: Time,
     process: (NodeId, u32),
 }
 
@@ -61,18 +61,18 @@ pub(super) struct DirectoryHistory {
 
 /// What the oracles remember of a process.
 #[derive(Default)]
-pub(super) struct Observed {
+pub(super) struct ProcessObservations {
     keys: Keys,
     /// The other processes whose presence obliges this one to stop or to reject a takeover. Each key is the machine,
     /// its incarnation and the reason. Each value is the number of consecutive ticks for which that has been so.
-    objections: BTreeMap<(NodeId, u32, &'static str), u32>,
+    reasons_to_stop: BTreeMap<(NodeId, u32, &'static str), u32>,
     /// The time of the latest write that a read has returned.
     pub served_at: Time,
 }
 
 impl DirectoryHistory {
     /// The history of an empty disk that joins the cluster of this directory.
-    pub(super) fn of_joiner(&self) -> Self {
+    pub(super) fn for_joining_member(&self) -> Self {
         Self { inherited: self.inherited.clone(), ancestors: self.ancestors.clone(), ..Self::default() }
     }
 }
@@ -94,8 +94,8 @@ impl World {
         &self.machine(machine_id).image.directory.history
     }
 
-    pub(super) fn disk_at(&self, machine_id: NodeId) -> DataDirectoryId {
-        identity_in(&mut &self.processes[usize::from(machine_id.0)].disk).expect("the machine has a disk").nonce
+    pub(super) fn directory_id_at(&self, machine_id: NodeId) -> DataDirectoryId {
+        identity_in(&mut &self.processes[usize::from(machine_id.0)].disk).expect("the machine has a disk").directory_id
     }
 
     fn cluster_at(&self, machine_id: NodeId) -> Option<ClusterId> {
@@ -108,16 +108,19 @@ impl World {
 
     /// Whether a disk of this cluster was rolled back or cloned, and so may have forgotten votes.
     fn has_copy(&self, cluster: Option<ClusterId>) -> bool {
-        let GroundTruth { disks, copied_disks, .. } = &self.fleet.truth;
+        let GroundTruth { disks, copied_disks, .. } = &self.fleet.ground_truth;
         disks.iter().any(|(disk_cluster, disk)| Some(*disk_cluster) == cluster && copied_disks.contains(disk))
     }
 
     pub(super) fn record_disk(&mut self, machine_id: NodeId) {
-        self.fleet.truth.disks.extend(self.cluster_at(machine_id).map(|cluster| (cluster, self.disk_at(machine_id))));
+        self.fleet
+            .ground_truth
+            .disks
+            .extend(self.cluster_at(machine_id).map(|cluster| (cluster, self.directory_id_at(machine_id))));
     }
 
     pub(super) fn initial_directory_history(&self, state: Option<&Machine<AnyService>>) -> DirectoryHistory {
-        let inherited = state.map(|state| (keys_of(state.service()), self.fleet.truth.highest_revision));
+        let inherited = state.map(|state| (keys_of(state.service()), self.fleet.ground_truth.highest_revision));
         DirectoryHistory {
             began_empty: state.is_none(),
             inherited: inherited.unwrap_or_default(),
@@ -128,14 +131,14 @@ impl World {
     pub(super) fn check_write(&mut self, machine_id: NodeId, key: String, revision: Revision) {
         let is_new = revision > self.directory_history(machine_id).inherited.1;
         self.require(Oracle::Restore, is_new, || format!("the restored cluster of {machine_id} repeats a revision"));
-        let write = Write {
+        let write = AcknowledgedWrite {
             key,
             cluster: self.cluster_at(machine_id),
-            at: self.now(),
+            acknowledged_at: self.now(),
             process: (machine_id, self.incarnation_of(machine_id)),
         };
-        self.fleet.truth.writes.push(write);
-        self.fleet.truth.highest_revision = self.fleet.truth.highest_revision.max(revision);
+        self.fleet.ground_truth.writes.push(write);
+        self.fleet.ground_truth.highest_revision = self.fleet.ground_truth.highest_revision.max(revision);
     }
 
     /// Checks that the node that has replied to a read holds every write that was acknowledged before the read `began`.
@@ -148,31 +151,32 @@ impl World {
             .map_or(machine_id, |link| self.socket_machines(link).1);
         let store = node.service().store().expect("a fleet runs the store");
         let has_copy = self.has_copy(cluster);
-        let must_be_visible = |write: &&Write| {
+        let must_be_visible = |write: &&AcknowledgedWrite| {
             write.cluster == cluster
-                && write.at < began
+                && write.acknowledged_at < began
                 && (!has_copy || write.process == (leader, self.incarnation_of(leader)))
         };
-        let mut writes = self.fleet.truth.writes.iter().filter(must_be_visible);
+        let mut writes = self.fleet.ground_truth.writes.iter().filter(must_be_visible);
         let keys = writes.clone().map(|write| write.key.as_bytes());
         let has_all = keys
             .chain(self.directory_history(machine_id).inherited.0.iter().map(Vec::as_slice))
             .all(|key| store.get(key).is_some());
-        self.driver(machine_id).observed.served_at = writes.next_back().map_or(Time::ZERO, |write| write.at);
+        self.driver(machine_id).observed.served_at =
+            writes.next_back().map_or(Time::ZERO, |write| write.acknowledged_at);
         self.require(Oracle::Lifecycle, has_all, || {
             format!("{machine_id} answers a read without an acknowledged write")
         });
     }
 
     /// Checks that a member acts on `--force-new-cluster` only at the first start with that flag.
-    pub(super) fn check_force(&mut self, machine_id: NodeId) {
+    pub(super) fn check_force_new_cluster(&mut self, machine_id: NodeId) {
         let is_first =
             self.machine(machine_id).image.command.is_forced && !self.directory_history(machine_id).was_forced;
         self.require(Oracle::Lifecycle, is_first, || format!("{machine_id} acts on a flag that was left in place"));
     }
 
     pub(super) fn check_seal(&mut self, machine_id: NodeId) {
-        self.check_objections(machine_id, "takes over");
+        self.check_reasons_to_stop(machine_id, "takes over");
     }
 
     /// Checks that a takeover loses no write of its own disk, and no acknowledged write without a warning. Returns the
@@ -185,8 +189,8 @@ impl World {
         warns: bool,
     ) -> DirectoryHistory {
         let keys = keys_of(state.service());
-        let ancestor = (cluster, self.disk_at(machine_id));
-        let mut writes = self.fleet.truth.writes.iter().filter(|write| write.cluster == Some(cluster));
+        let ancestor = (cluster, self.directory_id_at(machine_id));
+        let mut writes = self.fleet.ground_truth.writes.iter().filter(|write| write.cluster == Some(cluster));
         let is_loss_accounted_for =
             warns || self.has_copy(Some(cluster)) || writes.all(|write| keys.contains(write.key.as_bytes()));
         self.require(Oracle::Lifecycle, is_loss_accounted_for, || {
@@ -196,7 +200,7 @@ impl World {
         self.require(Oracle::Lifecycle, keeps_own_writes, || {
             format!("the takeover of {machine_id} loses a write that its disk held")
         });
-        self.fleet.truth.takeovers.push(ancestor);
+        self.fleet.ground_truth.takeovers.push(ancestor);
         DirectoryHistory {
             ancestors: [&self.directory_history(machine_id).ancestors[..], &[ancestor]].concat(),
             ..self.initial_directory_history(Some(state))
@@ -205,10 +209,12 @@ impl World {
 
     pub(super) fn check_quarantine(&mut self, machine_id: NodeId, reason: &Quarantine) {
         self.outcome.coverage.record_variant(reason);
-        self.directory(machine_id).history.is_retired |= reason.mark().is_some();
+        self.directory(machine_id).history.is_retired |= reason.marker_incarnation().is_some();
         let cluster = self.cluster_at(machine_id);
         let (oracle, has_cause) = match reason {
-            Quarantine::OldCopy => (Oracle::Copies, self.fleet.truth.copied_disks.contains(&self.disk_at(machine_id))),
+            Quarantine::OldCopy => {
+                (Oracle::Copies, self.fleet.ground_truth.copied_disks.contains(&self.directory_id_at(machine_id)))
+            }
             Quarantine::Forked => (Oracle::Copies, self.has_copy(cluster)),
             Quarantine::ClusterConflict(other) => {
                 let has_token =
@@ -220,7 +226,7 @@ impl World {
             }
             Quarantine::TakenOver(_) => (
                 Oracle::Lifecycle,
-                self.fleet.truth.takeovers.iter().any(|(old_cluster, _)| Some(*old_cluster) == cluster),
+                self.fleet.ground_truth.takeovers.iter().any(|(old_cluster, _)| Some(*old_cluster) == cluster),
             ),
         };
         self.require(oracle, has_cause, || format!("{machine_id} is in quarantine without a cause: {reason}"));
@@ -234,7 +240,7 @@ impl World {
             });
         }
         if self.active_node(machine_id).is_some() {
-            self.check_objections(machine_id, "goes on");
+            self.check_reasons_to_stop(machine_id, "goes on");
         }
     }
 
@@ -242,7 +248,9 @@ impl World {
         self.outcome.coverage.record_variant(fault);
         let has_cause = match fault {
             Fault::Removed { .. } => true,
-            Fault::Superseded { .. } => self.fleet.truth.copied_disks.contains(&self.disk_at(machine_id)),
+            Fault::Superseded { .. } => {
+                self.fleet.ground_truth.copied_disks.contains(&self.directory_id_at(machine_id))
+            }
             _ => false,
         };
         self.require(Oracle::Health, has_cause, || format!("{machine_id} stops itself without a cause: {fault}"));
@@ -274,15 +282,14 @@ impl World {
 
     /// Called at each tick.
     pub(super) fn check_machine(&mut self, machine_id: NodeId) {
-        let others =
-            self.machine_names().filter(|other| *other != machine_id && self.are_connected(machine_id, *other));
+        let others = self.machine_ids().filter(|other| *other != machine_id && self.are_connected(machine_id, *other));
         let current_objections: Vec<_> = others
-            .filter_map(|other| Some((other, self.incarnation_of(other), self.objection(machine_id, other)?)))
+            .filter_map(|other| Some((other, self.incarnation_of(other), self.reason_to_stop(machine_id, other)?)))
             .collect();
-        let objections = &mut self.driver(machine_id).observed.objections;
-        *objections = current_objections
+        let reasons_to_stop = &mut self.driver(machine_id).observed.reasons_to_stop;
+        *reasons_to_stop = current_objections
             .into_iter()
-            .map(|objection| (objection, objections.get(&objection).unwrap_or(&0) + 1))
+            .map(|reason_to_stop| (reason_to_stop, reasons_to_stop.get(&reason_to_stop).unwrap_or(&0) + 1))
             .collect();
         let Some(node) = self.active_node(machine_id) else { return };
         let keys = keys_of(node.service());
@@ -290,14 +297,14 @@ impl World {
         self.require(Oracle::Lifecycle, keeps_all, || format!("{machine_id} drops a write that it has executed"));
         self.directory(machine_id).history.held_keys =
             std::mem::replace(&mut self.driver(machine_id).observed.keys, keys);
-        self.check_objections(machine_id, "goes on");
+        self.check_reasons_to_stop(machine_id, "goes on");
     }
 
     /// Reports a violation if this process has ignored a reason to stop for `DIAL_TICKS` ticks. `action` describes what
     /// the process does instead.
-    fn check_objections(&mut self, machine_id: NodeId, action: &str) {
-        let objections = &self.driver(machine_id).observed.objections;
-        if let Some((&(other, _, reason), _)) = objections.iter().find(|(_, ticks)| **ticks >= DIAL_TICKS) {
+    fn check_reasons_to_stop(&mut self, machine_id: NodeId, action: &str) {
+        let reasons_to_stop = &self.driver(machine_id).observed.reasons_to_stop;
+        if let Some((&(other, _, reason), _)) = reasons_to_stop.iter().find(|(_, ticks)| **ticks >= DIAL_TICKS) {
             self.report_violation(
                 Oracle::Lifecycle,
                 format!("{machine_id} {action}, although {other} is in reach and {reason}"),
@@ -323,13 +330,13 @@ impl World {
     }
 
     /// The reason why the process on `other` obliges this process to stop or to reject a takeover, if there is one.
-    fn objection(&self, machine_id: NodeId, other: NodeId) -> Option<&'static str> {
+    fn reason_to_stop(&self, machine_id: NodeId, other: NodeId) -> Option<&'static str> {
         let stage_at = |machine_id| self.machine(machine_id).driver.as_ref().map(|driver| &driver.start.stage);
         if let Stage::Requesting(survivor) = stage_at(machine_id)? {
             let is_queried = survivor.peers().values().any(|address| *address == other.to_string());
             let cluster = match stage_at(other)? {
                 Stage::Requesting(rival) => rival.handshake.cluster,
-                _ => self.processes[usize::from(other.0)].leading.and(self.cluster_at(other)),
+                _ => self.processes[usize::from(other.0)].led_view.and(self.cluster_at(other)),
             };
             let objects =
                 is_queried && cluster == survivor.handshake.cluster && !self.has_broken_socket(machine_id, other);
@@ -356,7 +363,7 @@ impl World {
             && self.machine(machine_id).image.address == machine_id
             && self.token_at(machine_id) == self.token_at(other)
             && other_status.view > View::ZERO
-            && self.dialed_voter(other, machine_id).is_some_and(|voter| voter != self.disk_at(machine_id));
+            && self.dialed_voter(other, machine_id).is_some_and(|voter| voter != self.directory_id_at(machine_id));
         replaces.then_some("belongs to the cluster that this empty disk replaces")
     }
 }

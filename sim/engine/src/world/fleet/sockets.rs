@@ -196,10 +196,10 @@ impl World {
         );
     }
 
-    pub(super) fn arrive(&mut self, socket: usize, message_id: MessageId, frame: Frame) {
+    pub(super) fn on_frame_arrival(&mut self, socket: usize, message_id: MessageId, frame: Frame) {
         let Socket { machine: machine_id, is_open, peer, .. } = self.fleet.sockets[socket];
         if !is_open {
-            return self.trace(TraceEvent::Lost { message_id, why: Loss::ConnectionClosed });
+            return self.trace(TraceEvent::Lost { message_id, reason: Loss::ConnectionClosed });
         }
         self.trace(TraceEvent::Delivered { message_id });
         match (frame, peer) {
@@ -212,7 +212,7 @@ impl World {
                 let route = Route::of(&hello, self.linked_socket(machine_id, from).is_some());
                 self.fleet.sockets[socket].hello = Some(hello);
                 match route {
-                    Route::Link => self.make_link(socket, from),
+                    Route::Link => self.establish_link(socket, from),
                     Route::Hold(input) => self.feed_input(machine_id, input),
                 }
             }
@@ -246,13 +246,13 @@ impl World {
             && self.fleet.sockets[socket].peer == Some(other.node)
             && self.linked_socket(machine_id, other.node).is_none()
         {
-            self.make_link(socket, other.node);
+            self.establish_link(socket, other.node);
         } else {
             self.close_socket(socket, false);
         }
     }
 
-    fn make_link(&mut self, socket: usize, peer: NodeId) {
+    fn establish_link(&mut self, socket: usize, peer: NodeId) {
         let machine_id = self.socket_machines(socket).0;
         if let Some(old) = self.linked_socket(machine_id, peer) {
             self.check_replaced_link(old, socket);
@@ -279,7 +279,7 @@ impl World {
         };
         match (self.sockets_of(machine_id).into_iter().rfind(is_held), rejection) {
             (Some(socket), Some(rejection)) => self.send_frame(socket, Frame::Message(*rejection)),
-            (Some(socket), None) => self.make_link(socket, peer),
+            (Some(socket), None) => self.establish_link(socket, peer),
             (None, _) => {}
         }
     }

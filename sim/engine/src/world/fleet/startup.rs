@@ -1,6 +1,6 @@
 //! What a process does before its node opens. Each step changes the directory atomically, and takes time.
 
-use super::{Directory, Driver, FleetStep, STEP_TIME, TICK, addresses_of, rules::DirectoryHistory};
+use super::{DataDirectory, Driver, FleetStep, STEP_TIME, TICK, addresses_of, rules::DirectoryHistory};
 use crate::{
     choice::Stream,
     coverage::CoveragePoint,
@@ -27,7 +27,7 @@ const LISTEN_TIME: Nanos = Nanos::millis(2500);
 const REPLACE_AFTER: Nanos = Nanos::secs(1);
 
 #[derive(Default)]
-pub(super) struct Start {
+pub(super) struct StartupProgress {
     startup: Startup,
     pub stage: Stage,
     /// The latest handshake from each machine in this stage.
@@ -48,8 +48,8 @@ fn genesis_of(metadata: &Metadata) -> Configuration {
 }
 
 impl World {
-    pub(super) fn start_with(&mut self, machine_id: NodeId, command: CommandLine) {
-        self.kill(machine_id, false, None);
+    pub(super) fn start_with_command(&mut self, machine_id: NodeId, command: CommandLine) {
+        self.kill_process(machine_id, false, None);
         let image = &mut self.fleet.machines[usize::from(machine_id.0)].image;
         let members = if command.members.is_empty() { image.command.members } else { command.members };
         image.command = CommandLine { members, ..command };
@@ -85,7 +85,7 @@ impl World {
             default_token: Some("0".into()),
             forces_new_cluster: is_forced,
         });
-        let start = Start { startup, ..Start::default() };
+        let start = StartupProgress { startup, ..StartupProgress::default() };
         self.fleet.machines[usize::from(machine_id.0)].driver = Some(Driver { start, ..Driver::default() });
         self.processes[usize::from(machine_id.0)].incarnation += 1;
         self.trace(TraceEvent::Started { node: machine_id, incarnation: self.incarnation_of(machine_id) });
@@ -94,8 +94,8 @@ impl World {
     }
 
     /// Simulates `ios recover takeover` with any loss accepted, followed by a normal start.
-    pub(super) fn command_takeover(&mut self, machine_id: NodeId) {
-        self.kill(machine_id, false, None);
+    pub(super) fn run_takeover_command(&mut self, machine_id: NodeId) {
+        self.kill_process(machine_id, false, None);
         self.begin_process(machine_id);
         let delay = self.begin_takeover(machine_id);
         self.schedule_fleet_step(delay, machine_id, FleetStep::Startup);
@@ -117,8 +117,8 @@ impl World {
     fn take_startup_step(&mut self, machine_id: NodeId) {
         let identity = identity_in(&mut self.processes[usize::from(machine_id.0)].disk).ok().map(Box::new);
         let contents = match self.directory(machine_id) {
-            Directory { metadata: Some(metadata), .. } => Contents::Disk(identity, Box::new(metadata.clone())),
-            Directory { backup: Some(_), .. } => Contents::Backup,
+            DataDirectory { metadata: Some(metadata), .. } => Contents::Disk(identity, Box::new(metadata.clone())),
+            DataDirectory { backup: Some(_), .. } => Contents::Backup,
             _ => Contents::Empty,
         };
         let now = self.unix_time();
@@ -130,11 +130,11 @@ impl World {
             Ok(Step::Join(metadata)) => self.try_to_join(machine_id, metadata),
             Ok(Step::Wait) => delay = TICK,
             Ok(Step::TakeOver) => {
-                self.check_force(machine_id);
+                self.check_force_new_cluster(machine_id);
                 delay = self.begin_takeover(machine_id);
             }
             Ok(Step::IgnoreForce) => {
-                self.outcome.coverage.insert(CoveragePoint::ForceIgnored);
+                self.outcome.coverage.insert(CoveragePoint::ForceNewClusterIgnored);
                 self.trace_machine(machine_id, "flag ignored", || {
                     "ignores --force-new-cluster, which its previous start had".into()
                 });
@@ -154,7 +154,7 @@ impl World {
     }
 
     fn reject_start(&mut self, machine_id: NodeId, reason: String) {
-        self.trace(TraceEvent::StartRejected { node: machine_id, why: reason });
+        self.trace(TraceEvent::StartRejected { node: machine_id, reason });
         self.end_process(machine_id, false);
     }
 
@@ -164,14 +164,20 @@ impl World {
         half(0) << 64 | half(1)
     }
 
-    fn install(&mut self, machine_id: NodeId, actions: Vec<DiskAction>, metadata: Metadata, history: DirectoryHistory) {
+    fn install_data_directory(
+        &mut self,
+        machine_id: NodeId,
+        actions: Vec<DiskAction>,
+        metadata: Metadata,
+        history: DirectoryHistory,
+    ) {
         let disk = &mut self.processes[usize::from(machine_id.0)].disk;
         disk.wipe();
         actions.into_iter().for_each(|action| disk.apply_now(action));
-        *self.directory(machine_id) = Directory { metadata: Some(metadata), backup: None, history };
+        *self.directory(machine_id) = DataDirectory { metadata: Some(metadata), backup: None, history };
     }
 
-    fn restoration(
+    fn restoration_actions(
         &self,
         machine_id: NodeId,
         id: NodeId,
@@ -197,10 +203,10 @@ impl World {
         let history = self.initial_directory_history(backup.as_ref());
         let contents = backup.as_ref().map_or("no data", |_| "a backup");
         let actions = match backup {
-            Some(state) => self.restoration(machine_id, id, &genesis, state),
+            Some(state) => self.restoration_actions(machine_id, id, &genesis, state),
             None => journal::format(id, DataDirectoryId(self.generate_nonce(machine_id)), &genesis),
         };
-        self.install(machine_id, actions, metadata.of_cluster(&genesis, addresses), history);
+        self.install_data_directory(machine_id, actions, metadata.of_cluster(&genesis, addresses), history);
         self.trace_machine(machine_id, "new disk", || {
             format!("installs a disk with {contents}, as member {} of {machines}", id.0)
         });
@@ -233,14 +239,14 @@ impl World {
             journal::format_to_join(id, self.generate_nonce(machine_id), &genesis, bootstrap).expect("they match");
         let addresses =
             membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).chain([(id, own_addresses)]);
-        let history = self.directory(source).history.of_joiner();
-        self.install(machine_id, actions, metadata.of_cluster(&genesis, addresses.collect()), history);
+        let history = self.directory(source).history.for_joining_member();
+        self.install_data_directory(machine_id, actions, metadata.of_cluster(&genesis, addresses.collect()), history);
         self.trace_machine(machine_id, "joins", || {
             format!("installs an empty disk, to join {source} as member {}", id.0)
         });
     }
 
-    pub(super) fn survivor(&mut self, machine_id: NodeId) -> Option<Survivor<AnyService>> {
+    pub(super) fn open_survivor(&mut self, machine_id: NodeId) -> Option<Survivor<AnyService>> {
         let metadata = self.directory(machine_id).metadata.clone()?;
         let genesis = genesis_of(&metadata);
         let disk = &mut self.processes[usize::from(machine_id.0)].disk;
@@ -250,7 +256,7 @@ impl World {
 
     /// Begins to query the other members before a takeover. Returns the time until the next step.
     fn begin_takeover(&mut self, machine_id: NodeId) -> Nanos {
-        let Some(survivor) = self.survivor(machine_id) else {
+        let Some(survivor) = self.open_survivor(machine_id) else {
             self.trace_machine(machine_id, "no takeover", || "has no cluster to take over".into());
             return STEP_TIME;
         };
@@ -278,9 +284,9 @@ impl World {
         let (genesis, state, metadata) = survivor.into_successor();
         let history = self.check_takeover(machine_id, cluster.expect("a survivor has a cluster"), &state, warns);
         let was_forced = self.machine(machine_id).image.command.is_forced;
-        self.install(
+        self.install_data_directory(
             machine_id,
-            self.restoration(machine_id, node, &genesis, state),
+            self.restoration_actions(machine_id, node, &genesis, state),
             Metadata { was_forced, ..metadata },
             history,
         );

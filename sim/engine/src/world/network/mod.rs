@@ -46,12 +46,12 @@ pub struct Arrivals {
     /// Set if the frame arrives corrupted. The value holds random bits that select the corruption.
     pub corruption: Option<u64>,
     /// Whether the message was dropped because its link was full.
-    pub full: bool,
+    pub is_link_full: bool,
 }
 
 impl Arrivals {
     /// The result for a message that overflows its link's queue.
-    pub const FULL: Self = Self { times: [None; 3], corruption: None, full: true };
+    pub const FULL: Self = Self { times: [None; 3], corruption: None, is_link_full: true };
 
     /// The arrival times, in no particular order.
     pub fn iter(self) -> impl Iterator<Item = Time> {
@@ -84,7 +84,7 @@ struct Link {
     /// The number of active blocks that delay this link's messages.
     clogs: u16,
     /// Additional delay because the endpoints are in different zones. It is not a fault, so healing does not remove it.
-    distance: Nanos,
+    zone_delay: Nanos,
     /// Additional delay because other links have priority.
     priority_delay: Nanos,
     /// Whether the link works without faults for the rest of the run. See [`Network::heal_permanently`].
@@ -119,7 +119,7 @@ pub struct Network {
     slowdowns: Vec<Nanos>,
     order: Order,
     /// How many times priorities have been assigned.
-    rankings: u64,
+    priority_assignments: u64,
     blocks: Vec<Block>,
     rules: Vec<OverrideRule>,
     /// How many equal messages have been sent, by the hash of the message.
@@ -137,7 +137,7 @@ impl Default for Network {
             links: Vec::new(),
             slowdowns: Vec::new(),
             order: Order::Independent,
-            rankings: 0,
+            priority_assignments: 0,
             blocks: Vec::new(),
             rules: Vec::new(),
             attempts: vec![0; ATTEMPT_COUNTERS],
@@ -157,13 +157,13 @@ impl Network {
         self.links.resize(usize::from(self.endpoint_count) * usize::from(self.endpoint_count), Link::default());
         let endpoints = || scenario.sites.zones.values().flatten().copied();
         for (from, to) in endpoints().flat_map(|from| endpoints().map(move |to| (from, to))) {
-            let position = self.position(self.endpoint_number(from), self.endpoint_number(to));
-            self.links[position].distance = scenario.sites.distance(from, to);
+            let position = self.link_position(self.endpoint_number(from), self.endpoint_number(to));
+            self.links[position].zone_delay = scenario.sites.distance(from, to);
         }
         self.slowdowns.clear();
         self.slowdowns.resize(usize::from(self.nodes), Nanos::ZERO);
         self.order = scenario.order;
-        self.rankings = 0;
+        self.priority_assignments = 0;
         self.assign_priorities();
         self.blocks.clear();
         self.attempts.fill(0);
@@ -203,14 +203,14 @@ impl Network {
         counters: &mut Counters,
         used: &mut [bool],
     ) -> Arrivals {
-        let position = self.position(from, to);
+        let position = self.link_position(from, to);
         let effect = self.override_effect(from, to, key.fields, used);
         let link = self.links[position];
         if link.lossy_blocks > 0 && !link.is_healed {
             counters.count(Counter::MessagesCutOff);
             return Arrivals::default();
         }
-        if u32::from(link.in_flight) >= self.settings(from, to).queue {
+        if u32::from(link.in_flight) >= self.link_settings(from, to).queue {
             counters.count(Counter::MessagesOverflowed);
             return Arrivals::FULL;
         }
@@ -221,44 +221,44 @@ impl Network {
     }
 
     /// Records that a message is no longer in flight.
-    pub fn arrived(&mut self, from: u8, to: u8) {
-        let position = self.position(from, to);
+    pub fn record_arrival(&mut self, from: u8, to: u8) {
+        let position = self.link_position(from, to);
         self.links[position].in_flight -= 1;
     }
 
     /// Counts a message as in flight again. The message had arrived at a paused receiver, and is now back in the event
     /// queue.
-    pub fn requeued(&mut self, from: u8, to: u8) {
-        let position = self.position(from, to);
+    pub fn record_requeued(&mut self, from: u8, to: u8) {
+        let position = self.link_position(from, to);
         self.links[position].in_flight += 1;
     }
 
     /// The delay of a link notification (a reset, a new connection) between two endpoints. Notifications are neither
     /// lost nor ordered. `rng_key` selects the random delay.
     pub fn notification_delay(&self, from: u8, to: u8, rng_key: u64) -> Nanos {
-        let settings = self.settings(from, to);
+        let settings = self.link_settings(from, to);
         self.choose.duration(settings.delay, Stream::Delay, &[u64::from(from), u64::from(to), u64::MAX, rng_key])
-            + self.links[self.position(from, to)].distance
+            + self.links[self.link_position(from, to)].zone_delay
     }
 
     /// Whether messages from `from` to `to` are currently lost.
     pub fn is_blocked(&self, from: u8, to: u8) -> bool {
-        let link = &self.links[self.position(from, to)];
+        let link = &self.links[self.link_position(from, to)];
         link.lossy_blocks > 0 && !link.is_healed
     }
 
     /// Whether messages from `from` to `to` currently have to wait.
     pub fn is_clogged(&self, from: u8, to: u8) -> bool {
-        let link = &self.links[self.position(from, to)];
+        let link = &self.links[self.link_position(from, to)];
         link.clogs > 0 && !link.is_healed
     }
 
     /// Assigns new priorities to the links between members, if the scenario uses priorities.
     pub fn assign_priorities(&mut self) {
-        self.rankings += 1;
+        self.priority_assignments += 1;
         for from in 0..self.nodes {
             for to in 0..self.nodes {
-                let position = self.position(from, to);
+                let position = self.link_position(from, to);
                 self.links[position].priority_delay = match self.order {
                     Order::Independent => Nanos::ZERO,
                     Order::SlowLink { from: sender, to: receiver, delay } if (sender.0, receiver.0) == (from, to) => {
@@ -267,7 +267,7 @@ impl Network {
                     Order::SlowLink { .. } => Nanos::ZERO,
                     Order::Priorities { ranked_by, step } => {
                         let receiver_key = if ranked_by == RankedBy::Links { u64::from(to) + 1 } else { 0 };
-                        let rng_key = [u64::from(from), receiver_key, self.rankings];
+                        let rng_key = [u64::from(from), receiver_key, self.priority_assignments];
                         step.times(self.choose.between(0, RANKS - 1, Stream::Priority, &rng_key))
                     }
                 };
@@ -278,19 +278,19 @@ impl Network {
     /// The links that currently have an additional delay, with that delay.
     pub fn priority_delays(&self) -> impl Iterator<Item = ((u8, u8), Nanos)> {
         let delayed_links = self.links.iter().enumerate().filter(|(_, link)| link.priority_delay > Nanos::ZERO);
-        delayed_links.map(|(position, link)| (self.link(position as u16), link.priority_delay))
+        delayed_links.map(|(position, link)| (self.link_at(position as u16), link.priority_delay))
     }
 
     /// Begins to block links, given as pairs of sender and receiver. If `is_clog` is true, the block delays messages
     /// instead of losing them.
     pub fn block(&mut self, id: BlockId, links: &[(u8, u8)], is_clog: bool) {
-        let links = links.iter().map(|(from, to)| self.position(*from, *to) as u16).collect();
+        let links = links.iter().map(|(from, to)| self.link_position(*from, *to) as u16).collect();
         self.blocks.push(Block { id, is_clog, is_active: false, links });
-        self.set_active(id, true);
+        self.set_block_active(id, true);
     }
 
     /// Activates or deactivates a recurring block. Returns false if the block has ended.
-    pub fn set_active(&mut self, id: BlockId, is_active: bool) -> bool {
+    pub fn set_block_active(&mut self, id: BlockId, is_active: bool) -> bool {
         let Some(block) = self.blocks.iter_mut().find(|block| block.id == id) else { return false };
         if block.is_active != is_active {
             block.is_active = is_active;
@@ -309,24 +309,24 @@ impl Network {
     }
 
     /// Whether a block delays messages instead of losing them.
-    pub fn clogs(&self, id: BlockId) -> bool {
+    pub fn is_clog(&self, id: BlockId) -> bool {
         self.blocks.iter().any(|block| block.id == id && block.is_clog)
     }
 
     /// The links of a block, as pairs of sender and receiver.
-    pub fn blocked_by(&self, id: BlockId) -> impl Iterator<Item = (u8, u8)> {
+    pub fn links_of_block(&self, id: BlockId) -> impl Iterator<Item = (u8, u8)> {
         let links = self.blocks.iter().filter(move |block| block.id == id).flat_map(|block| &block.links);
-        links.map(|link| self.link(*link))
+        links.map(|link| self.link_at(*link))
     }
 
     /// The sender and the receiver of the link at this position in `links`.
-    fn link(&self, position: u16) -> (u8, u8) {
+    fn link_at(&self, position: u16) -> (u8, u8) {
         ((position / u16::from(self.endpoint_count)) as u8, (position % u16::from(self.endpoint_count)) as u8)
     }
 
     /// Ends one block, if it has not ended yet.
     pub fn unblock(&mut self, id: BlockId) {
-        self.set_active(id, false);
+        self.set_block_active(id, false);
         self.blocks.retain(|block| block.id != id);
     }
 
@@ -358,7 +358,7 @@ impl Network {
         for from in 0..self.endpoint_count {
             for to in 0..self.endpoint_count {
                 let is_client_link = from >= self.nodes || to >= self.nodes;
-                let position = self.position(from, to);
+                let position = self.link_position(from, to);
                 self.links[position].is_healed =
                     is_client_link || nodes.contains(NodeId(from)) && nodes.contains(NodeId(to));
             }
@@ -371,11 +371,11 @@ impl Network {
         self.client_settings.queue = QUEUE_MAX;
     }
 
-    fn position(&self, from: u8, to: u8) -> usize {
+    fn link_position(&self, from: u8, to: u8) -> usize {
         usize::from(from) * usize::from(self.endpoint_count) + usize::from(to)
     }
 
-    fn settings(&self, from: u8, to: u8) -> &Links {
+    fn link_settings(&self, from: u8, to: u8) -> &Links {
         if from < self.nodes && to < self.nodes { &self.member_settings } else { &self.client_settings }
     }
 
@@ -403,7 +403,7 @@ impl Network {
     fn decision_key(&mut self, link: usize, key: MessageKey) -> u64 {
         let view = key.fields.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
         let index = key.fields.index.map_or(0, |index| index.0);
-        let hash = self.choose.u64(Stream::Order, &[link as u64, key.fields.kind as u64, view, index, key.number]);
+        let hash = self.choose.u64(Stream::EventOrder, &[link as u64, key.fields.kind as u64, view, index, key.number]);
         let attempt = &mut self.attempts[hash as usize % ATTEMPT_COUNTERS];
         *attempt = attempt.wrapping_add(1);
         hash.wrapping_add(u64::from(*attempt))
@@ -417,12 +417,12 @@ impl Network {
         effect: Option<Delivery>,
         counters: &mut Counters,
     ) -> Arrivals {
-        let position = self.position(from, to);
+        let position = self.link_position(from, to);
         let choose = self.choose;
         let link = self.links[position];
         let slowdown = if link.is_healed { Nanos::ZERO } else { self.slowdown_of(from) + self.slowdown_of(to) };
-        let slowdown = slowdown + link.distance;
-        let settings = self.settings(from, to).clone();
+        let slowdown = slowdown + link.zone_delay;
+        let settings = self.link_settings(from, to).clone();
         let is_healed = link.is_healed;
         let chance = |ppm: u32, stream| !is_healed && choose.chance(ppm, stream, &[key]);
         let mut arrivals = Arrivals::default();
@@ -449,13 +449,13 @@ impl Network {
             }
             _ => now + delay,
         };
-        let late_delay =
-            chance(settings.late, Stream::Late).then(|| choose.duration(settings.late_by, Stream::Late, &[key, 1]));
+        let late_delay = chance(settings.late, Stream::LateDuplicate)
+            .then(|| choose.duration(settings.late_by, Stream::LateDuplicate, &[key, 1]));
         if late_delay.is_some() {
             counters.count(Counter::MessagesLate);
         }
         arrivals.corruption =
-            chance(settings.damage, Stream::Corruption).then(|| choose.u64(Stream::Corruption, &[key, 1]));
+            chance(settings.corruption, Stream::Corruption).then(|| choose.u64(Stream::Corruption, &[key, 1]));
         if is_stream {
             first_arrival = link.last_arrival.max(first_arrival + late_delay.unwrap_or(Nanos::ZERO));
             arrivals.times[0] = Some(first_arrival);

@@ -86,12 +86,15 @@ fn block_can_be_toggled_until_removed() {
     let clog = BlockId(1);
     network.block(cut, &[(0, 1)], false);
     network.block(clog, &[(0, 1)], true);
-    assert_eq!((network.clogs(cut), network.clogs(clog)), (false, true));
-    assert!(network.set_active(cut, false) && network.set_active(cut, false), "a second deactivation changes nothing");
+    assert_eq!((network.is_clog(cut), network.is_clog(clog)), (false, true));
+    assert!(
+        network.set_block_active(cut, false) && network.set_block_active(cut, false),
+        "a second deactivation changes nothing"
+    );
     assert_eq!((network.is_blocked(0, 1), network.is_clogged(0, 1), network.is_clogged(1, 0)), (false, true, false));
-    assert!(network.set_active(cut, true) && network.is_blocked(0, 1));
+    assert!(network.set_block_active(cut, true) && network.is_blocked(0, 1));
     network.unblock(cut);
-    assert!(!network.set_active(cut, true) && !network.is_blocked(0, 1));
+    assert!(!network.set_block_active(cut, true) && !network.is_blocked(0, 1));
     network.heal();
     assert!(!network.is_clogged(0, 1) && !network.has_clogged_link());
 }
@@ -127,9 +130,10 @@ fn queue_limit_applies_only_until_the_network_is_healed_permanently() {
     scenario.network.queue = 2;
     let mut network = network(&scenario);
     let mut counters = Counters::default();
-    let mut send = |network: &mut Network| network.send(Time(0), (0, 1), accept(1), &mut counters, &mut []).full;
+    let mut send =
+        |network: &mut Network| network.send(Time(0), (0, 1), accept(1), &mut counters, &mut []).is_link_full;
     assert_eq!([send(&mut network), send(&mut network), send(&mut network)], [false, false, true]);
-    network.arrived(0, 1);
+    network.record_arrival(0, 1);
     assert_eq!([send(&mut network), send(&mut network)], [false, true]);
     network.heal_permanently([NodeId(2)].into_iter().collect());
     assert!(!send(&mut network), "the queue limit ends even on a link that was not healed");
@@ -164,6 +168,6 @@ fn full_link_queue_drops_messages() {
         assert_eq!(send(&mut network, 0, (0, 1), index).len(), 1);
     }
     assert!(send(&mut network, 0, (0, 1), 9).is_empty());
-    network.arrived(0, 1);
+    network.record_arrival(0, 1);
     assert_eq!(send(&mut network, 0, (0, 1), 9).len(), 1);
 }

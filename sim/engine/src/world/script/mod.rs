@@ -10,9 +10,9 @@ use crate::{
     outcome::{Counter, first_ineffective_line},
     scenario::{
         Action, Condition, Endpoint, Line, Operation, StoreCommand, Target,
-        assertion::{Expected, Leaders, Observed},
+        assertion::{Expected, LeaderExpectation, Observed},
         check::TIME_MAX,
-        faults::{Jump, Party, SetDate},
+        faults::{GroupElement, Jump, SetDate},
         tokens::quote,
     },
 };
@@ -39,7 +39,7 @@ pub(super) struct Script {
     earlier_leader: Option<NodeId>,
     needs_final_reads: bool,
     /// The members that faults have hit, each with the role by which the line named it.
-    victims: Vec<(Target, NodeId)>,
+    faulted_members: Vec<(Target, NodeId)>,
     /// The lines whose effect comes later or never, each with its [`World::effect_count`] at the time when it ran.
     late_effects: Vec<(usize, u64)>,
     /// The lines of the watches whose assertions are checked at the end, each with its client.
@@ -62,7 +62,7 @@ enum Awaited {
         needs_leader: bool,
     },
     Deadline,
-    Leader(Leaders),
+    Leader(LeaderExpectation),
     /// The time limit of a watch. Later lines do not wait for it.
     Watch,
     /// At the end of the run: the watches of this client have received all their events. That can take time, because
@@ -114,19 +114,19 @@ impl World {
     }
 
     /// Resolves the target of an action with [`World::intended_member`], and remembers which member a role referred to.
-    pub(super) fn resolve_for(
+    pub(super) fn resolve_action_target(
         &mut self,
         action: &Action,
         target: Target,
         triggering_node: Option<NodeId>,
     ) -> Option<NodeId> {
         let id = self.intended_member(action, target, triggering_node)?;
-        self.script.victims.extend(action.names_role().then_some((target, id)));
+        self.script.faulted_members.extend(action.targets_by_role().then_some((target, id)));
         Some(id)
     }
 
-    /// Like [`World::resolve`], but `restart leader` refers to the member that `crash leader` has hit, and likewise for
-    /// `resume` and `pause`.
+    /// Like [`World::resolve_target`], but `restart leader` refers to the member that `crash leader` has hit, and
+    /// likewise for `resume` and `pause`.
     pub(super) fn intended_member(
         &self,
         action: &Action,
@@ -142,13 +142,13 @@ impl World {
                     _ => false,
                 }
         };
-        let victim = self.script.victims.iter().rfind(is_intended).map(|(_, id)| *id);
-        victim.or_else(|| self.resolve(target, triggering_node))
+        let victim = self.script.faulted_members.iter().rfind(is_intended).map(|(_, id)| *id);
+        victim.or_else(|| self.resolve_target(target, triggering_node))
     }
 
     /// The reason why a fault of a script would change nothing, although it can be injected. Generated scenarios are
     /// not checked, because they may contain such faults.
-    pub(super) fn reason_for_idle_fault(
+    pub(super) fn reason_fault_is_redundant(
         &self,
         action: &Action,
         triggering_node: Option<NodeId>,
@@ -156,7 +156,7 @@ impl World {
         if !self.script.is_active || !self.scenario.is_script() {
             return None;
         }
-        let is_client = |party: &Party| matches!(party, Party::Named(Endpoint::Client(_)));
+        let is_client = |party: &GroupElement| matches!(party, GroupElement::Named(Endpoint::Client(_)));
         let slows = |line: &Line| matches!(&line.action, Action::SlowDown(slow) if slow.delay > Nanos::ZERO);
         match action {
             Action::Replace(_) | Action::Members(_) => None,
@@ -174,8 +174,8 @@ impl World {
                 Some("it adds no time")
             }
             Action::Skew(skew) => {
-                let process = &self.processes[usize::from(self.resolve(skew.node, triggering_node)?.0)];
-                (process.skew == i64::from(skew.ppm.0)).then_some("the clock has this rate already")
+                let process = &self.processes[usize::from(self.resolve_target(skew.node, triggering_node)?.0)];
+                (process.clock_skew_ppm == i64::from(skew.ppm.0)).then_some("the clock has this rate already")
             }
             _ => None,
         }
@@ -194,7 +194,7 @@ impl World {
 
     pub(super) fn await_effect(&mut self, line: usize) {
         let action = &self.scenario.plan[line].action;
-        let leader = self.resolve(Target::Leader, None);
+        let leader = self.resolve_target(Target::Leader, None);
         if !matches!(action, Action::Transfer(transfer) if transfer.to == leader) {
             self.script.late_effects.extend(self.effect_count(action).map(|count| (line, count)));
         }
@@ -209,15 +209,15 @@ impl World {
         }
     }
 
-    fn wait(&mut self, line: Option<usize>, limit: Nanos, awaited: Awaited) {
+    fn add_wait(&mut self, line: Option<usize>, limit: Nanos, awaited: Awaited) {
         self.script.waits.push(Wait { line, deadline: self.now() + limit, awaited });
     }
 
     /// Makes `line` the next to run, unless it has a condition of its own.
     fn queue_next_line(&mut self, line: usize) {
         if let Some(next) = self.scenario.plan.get(line).filter(|next| next.condition == Condition::Next) {
-            let needs_leader = line == 0 || next.action.names_role();
-            self.wait(Some(line), self.timeouts(ELECTION_TIMEOUTS), Awaited::NextLine { needs_leader });
+            let needs_leader = line == 0 || next.action.targets_by_role();
+            self.add_wait(Some(line), self.election_timeouts(ELECTION_TIMEOUTS), Awaited::NextLine { needs_leader });
         }
     }
 
@@ -225,14 +225,14 @@ impl World {
     pub(super) fn await_operation(&mut self, line: Option<usize>, client: u8) {
         if self.script.is_active {
             let number = self.clients[usize::from(client)].operations_begun + 1;
-            self.wait(line, self.time_limit(line), Awaited::Operation { client, number, outcome: None });
+            self.add_wait(line, self.time_limit(line), Awaited::Operation { client, number, outcome: None });
         }
     }
 
     /// How long a line waits for its request.
     pub fn time_limit(&self, line: Option<usize>) -> Nanos {
         let Some(line) = line else {
-            return self.timeouts(ELECTION_TIMEOUTS)
+            return self.election_timeouts(ELECTION_TIMEOUTS)
                 + self.scenario.cluster.lease.map_or(Nanos::ZERO, |lease| lease.duration);
         };
         let within = self.scenario.plan[line].action.expectation().and_then(|expectation| expectation.within);
@@ -246,20 +246,21 @@ impl World {
         if let Some(reason) = self.outcome.skipped.get(&line).filter(|_| self.scenario.is_script()) {
             return self.report_violation(Oracle::Assertion, format!("\"{action}\" has no effect: {reason}"));
         }
-        if action.names_role() {
+        if action.targets_by_role() {
             self.script.earlier_leader = leader;
         }
-        self.script.ends_at = self.script.ends_at.max(self.now() + action.length() + self.timeouts(REACTION_TIMEOUTS));
+        self.script.ends_at =
+            self.script.ends_at.max(self.now() + action.total_duration() + self.election_timeouts(REACTION_TIMEOUTS));
         match action {
-            Action::Wait(wait) => self.wait(Some(line), wait.time, Awaited::Deadline),
-            Action::ExpectLeader(assertion) => self.wait(
+            Action::Wait(wait) => self.add_wait(Some(line), wait.time, Awaited::Deadline),
+            Action::ExpectLeader(assertion) => self.add_wait(
                 Some(line),
                 assertion.leaders.within.unwrap_or(Nanos::ZERO),
                 Awaited::Leader(assertion.leaders),
             ),
             Action::Client { client, expect: Some(expectation), .. } if action.watch().is_some() => {
                 match expectation.within {
-                    Some(limit) => self.wait(Some(line), limit, Awaited::Watch),
+                    Some(limit) => self.add_wait(Some(line), limit, Awaited::Watch),
                     None => self.script.watches.push((line, *client)),
                 }
             }
@@ -269,13 +270,14 @@ impl World {
     }
 
     /// The entry of the history for an operation, if it has one.
-    fn recorded(&self, client: u8, number: u32) -> Option<&history::Operation> {
+    fn history_entry(&self, client: u8, number: u32) -> Option<&history::Operation> {
         let position = self.records.iter().rposition(|record| (record.client, record.number) == (client, number))?;
         self.history.operations().get(position)
     }
 
     pub(super) fn on_recorded_operation_ended(&mut self, client: u8, number: u32) {
-        if let Some(observed) = self.recorded(client, number).map(|operation| Observed::of_history(&operation.outcome))
+        if let Some(observed) =
+            self.history_entry(client, number).map(|operation| Observed::of_history(&operation.outcome))
         {
             self.script.on_operation_ended(client, number, &observed);
         }
@@ -299,9 +301,9 @@ impl World {
         } else if !self.script.waits.is_empty() {
             self.report_violation(Oracle::Assertion, format!("the script takes longer than {TIME_MAX}"));
         } else if let Some((line, client)) = self.script.watches.pop() {
-            self.wait(Some(line), self.timeouts(ELECTION_TIMEOUTS), Awaited::CaughtUp(client));
+            self.add_wait(Some(line), self.election_timeouts(ELECTION_TIMEOUTS), Awaited::CaughtUp(client));
         } else if let Some(line) = self.script.awaited_watches.pop() {
-            self.conclude_watch(line);
+            self.report_watch_assertion(line);
         } else if mem::take(&mut self.script.needs_final_reads) {
             self.read_planned_keys();
         } else {
@@ -328,12 +330,12 @@ impl World {
         }
         for key in keys.into_iter().take(FINAL_READS_MAX) {
             self.await_operation(None, 0);
-            self.submit_operation(0, Operation::by_leader(vec![StoreCommand::Get(key)]), Origin::Plan);
+            self.submit_operation(0, Operation::served_by_leader(vec![StoreCommand::Get(key)]), Origin::Plan);
         }
     }
 
     fn has_happened(&self, awaited: &Awaited) -> bool {
-        let leader = self.resolve(Target::Leader, None);
+        let leader = self.resolve_target(Target::Leader, None);
         match awaited {
             Awaited::NextLine { needs_leader } => !needs_leader || leader.is_some(),
             Awaited::Deadline | Awaited::Watch => false,
@@ -360,11 +362,11 @@ impl World {
         let action = self.scenario.plan[line].action.clone();
         match (&awaited, action.expectation()) {
             (Awaited::NextLine { .. }, _) => return self.run_plan_line(line, None),
-            (Awaited::Watch, _) => return self.conclude_watch(line),
+            (Awaited::Watch, _) => return self.report_watch_assertion(line),
             (Awaited::CaughtUp(_), _) => return self.script.awaited_watches.push(line),
             (Awaited::Leader(_), _) => {
-                let leader = self.resolve(Target::Leader, None).map_or("no member".into(), |id| id.to_string());
-                self.conclude(&action, self.has_happened(&awaited), &format!("{leader} leads"));
+                let leader = self.resolve_target(Target::Leader, None).map_or("no member".into(), |id| id.to_string());
+                self.report_assertion(&action, self.has_happened(&awaited), &format!("{leader} leads"));
             }
             (Awaited::Operation { client, number, outcome }, Some(expectation)) if action.watch().is_none() => {
                 let holds = expectation.result.holds(outcome.as_ref());
@@ -372,27 +374,27 @@ impl World {
                 if !holds && let Some(write) = self.missed_write(*client, *number, &expectation.result) {
                     fact += &format!(", although \"{write}\" was acknowledged before");
                 }
-                self.conclude(&action, holds, &fact);
+                self.report_assertion(&action, holds, &fact);
             }
             _ => {}
         }
         self.queue_next_line(line + 1);
     }
 
-    fn conclude_watch(&mut self, line: usize) {
+    fn report_watch_assertion(&mut self, line: usize) {
         let action = self.scenario.plan[line].action.clone();
-        let observed = self.workloads.iter().find_map(|workload| workload.watched(self, line));
+        let observed = self.workloads.iter().find_map(|workload| workload.observed_watch_output(self, line));
         let holds = action.expectation().is_none_or(|expectation| expectation.result.holds(observed.as_ref()));
         let fact = match observed {
             None => "the watch has not begun".into(),
             Some(Observed { text, .. }) if text.is_empty() => "the watch has printed nothing".into(),
             Some(Observed { text, .. }) => format!("the watch has printed {}", quote(&text)),
         };
-        self.conclude(&action, holds, &fact);
+        self.report_assertion(&action, holds, &fact);
     }
 
     /// Reports the result of an assertion. `fact` describes what was observed.
-    fn conclude(&mut self, assertion: &Action, holds: bool, fact: &str) {
+    fn report_assertion(&mut self, assertion: &Action, holds: bool, fact: &str) {
         self.outcome.checks.count(Oracle::Assertion);
         match holds {
             true => self.trace(TraceEvent::Remark(format!("As expected, {fact}."))),
@@ -404,7 +406,7 @@ impl World {
     /// expectation. The violation names the write, so that shrinking keeps it. Otherwise every lost write would shrink
     /// to a read of a key that nobody has written.
     fn missed_write(&self, client: u8, number: u32, expected: &Expected) -> Option<StoreCommand> {
-        let read = self.recorded(client, number)?;
+        let read = self.history_entry(client, number)?;
         let history::StoreCommand::Get { key } = read.request.last()? else { return None };
         let mut earlier =
             self.history.operations().iter().rev().filter(|operation| operation.deadline() < read.began.event);

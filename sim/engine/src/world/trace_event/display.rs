@@ -1,6 +1,6 @@
 //! Formats trace events as lines of text.
 
-use super::{DiskWork, Loss, MessageId, TraceEvent};
+use super::{DiskOperationKind, Loss, MessageId, TraceEvent};
 use crate::{
     describe::{summarize, with_short_indexes},
     scenario::argument::Keyword,
@@ -10,7 +10,7 @@ use iosdb_checker::history::{CommandReply, Outcome};
 use iosdb_core::{Nanos, NodeEvent, journal::Fact};
 use std::fmt;
 
-fn short(text: &dyn fmt::Display) -> String {
+fn shorten_indexes(text: &dyn fmt::Display) -> String {
     with_short_indexes(&text.to_string())
 }
 
@@ -28,13 +28,13 @@ impl fmt::Display for Loss {
     }
 }
 
-impl fmt::Display for DiskWork {
+impl fmt::Display for DiskOperationKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            DiskWork::Create => "creates",
-            DiskWork::Write => "writes",
-            DiskWork::Remove => "removes",
-            DiskWork::Read => "reads",
+            DiskOperationKind::Create => "creates",
+            DiskOperationKind::Write => "writes",
+            DiskOperationKind::Remove => "removes",
+            DiskOperationKind::Read => "reads",
         })
     }
 }
@@ -64,7 +64,7 @@ impl fmt::Display for TraceEvent {
             | TraceEvent::Connecting { .. }
             | TraceEvent::Connected { .. }
             | TraceEvent::ConnectionBroken { .. }
-            | TraceEvent::LockRequest { .. }
+            | TraceEvent::ClientActivity { .. }
             | TraceEvent::ClientCrashed { .. }
             | TraceEvent::Disconnected { .. } => self.write_client(f),
             TraceEvent::PlanAction { .. }
@@ -91,7 +91,7 @@ impl TraceEvent {
                 write!(f, "{from} sends {to} {message_id} {}", with_short_indexes(text))
             }
             TraceEvent::Duplicated { message_id, copies } => write!(f, "{message_id} will arrive {copies} times"),
-            TraceEvent::Lost { message_id, why: loss } => write!(f, "{message_id} is lost: {loss}"),
+            TraceEvent::Lost { message_id, reason: loss } => write!(f, "{message_id} is lost: {loss}"),
             TraceEvent::HeldByPause { message_id } => write!(f, "{message_id} waits for its paused receiver"),
             TraceEvent::HeldByClog { message_id } => write!(f, "{message_id} waits on its clogged link"),
             TraceEvent::Delivered { message_id } => write!(f, "{message_id} arrives"),
@@ -102,7 +102,7 @@ impl TraceEvent {
     fn write_member(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::Started { node, incarnation } => write!(f, "{node} starts (start number {incarnation})"),
-            TraceEvent::StartRejected { node, why: reason } => write!(f, "{node} refuses to start: {reason}"),
+            TraceEvent::StartRejected { node, reason } => write!(f, "{node} refuses to start: {reason}"),
             TraceEvent::Crashed { node, lost_power: true } => write!(f, "{node} loses power"),
             TraceEvent::Crashed { node, lost_power: false } => write!(f, "{node} crashes, its machine does not"),
             TraceEvent::PowerLost { node, crash_corruption: CrashCorruption { lost, kept, torn, .. } } => {
@@ -114,15 +114,15 @@ impl TraceEvent {
             TraceEvent::Resumed { endpoint } => write!(f, "{endpoint} continues"),
             TraceEvent::Woken { node, is_end_of_iteration: true } => write!(f, "{node} ends a loop iteration"),
             TraceEvent::Woken { node, is_end_of_iteration: false } => write!(f, "{node} reaches a deadline"),
-            TraceEvent::Link { node, peer, up } => {
+            TraceEvent::LinkChanged { node, peer, up } => {
                 write!(f, "{node} link to {peer} {}", if *up { "up" } else { "down" })
             }
             TraceEvent::NodeEvent { node, node_event: NodeEvent::Denied { caller, denial, request } } => {
                 write!(f, "    {node} denies {request} by {caller}: {denial}")
             }
-            TraceEvent::NodeEvent { node, node_event } => write!(f, "    {node} {}", short(node_event)),
+            TraceEvent::NodeEvent { node, node_event } => write!(f, "    {node} {}", shorten_indexes(node_event)),
             TraceEvent::Chosen { view, index, digest } => {
-                write!(f, "    chosen by a quorum: {view} {} {digest}", short(index))
+                write!(f, "    chosen by a quorum: {view} {} {digest}", shorten_indexes(index))
             }
             TraceEvent::OutputsDropped { node, outputs } => {
                 write!(f, "    {node} never performs {outputs} more outputs")
@@ -133,7 +133,7 @@ impl TraceEvent {
 
     fn write_disk(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |f: &mut fmt::Formatter<'_>, facts: &[Fact]| {
-            facts.iter().try_for_each(|fact| write!(f, "; {}", short(fact)))
+            facts.iter().try_for_each(|fact| write!(f, "; {}", shorten_indexes(fact)))
         };
         match self {
             TraceEvent::DiskSubmitted { node, op, file, work, facts, .. } => {
@@ -153,7 +153,7 @@ impl TraceEvent {
     fn write_fault(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::PlanAction { action, .. } => write!(f, "  plan: {action}"),
-            TraceEvent::NoEffect { why: reason, .. } => write!(f, "  plan: that changes nothing: {reason}"),
+            TraceEvent::NoEffect { reason, .. } => write!(f, "  plan: that changes nothing: {reason}"),
             TraceEvent::Remark(text) => f.write_str(text),
             TraceEvent::CutOff { links, .. } => {
                 f.write_str("cut off:")?;
@@ -170,13 +170,13 @@ impl TraceEvent {
                 f.write_str("delayed links:")?;
                 delays.iter().try_for_each(|((from, to), delay)| write!(f, " {from}>{to} by {delay}"))
             }
-            TraceEvent::Fault { node, text } => write!(f, "{node} {}", short(&text.trace)),
+            TraceEvent::Fault { node, text } => write!(f, "{node} {}", shorten_indexes(&text.trace)),
             TraceEvent::Slowed { node, component, delay: Nanos::ZERO } => {
                 write!(f, "{node} {} as fast as before", component.word())
             }
             TraceEvent::Slowed { node, component, delay } => write!(f, "{node} {} slower by {delay}", component.word()),
             TraceEvent::Healed { nodes } => write!(f, "{nodes} heal for good"),
-            TraceEvent::Violated(violation) => write!(f, "VIOLATION of {}", short(violation)),
+            TraceEvent::Violated(violation) => write!(f, "VIOLATION of {}", shorten_indexes(violation)),
             other => unreachable!("{other:?} is not a fault"),
         }
     }
@@ -186,14 +186,14 @@ impl TraceEvent {
             TraceEvent::OperationBegan { client, number, request, .. } => {
                 write!(f, "c{client}.{number} begins: {request}")
             }
-            TraceEvent::OperationEnded { client, number, outcome, why: detail } => {
+            TraceEvent::OperationEnded { client, number, outcome, reason: detail } => {
                 write!(f, "c{client}.{number} ends: {}", Reply(outcome, detail.as_deref()))
             }
-            TraceEvent::ClientEvent { client, node_event } => write!(f, "    c{client} {}", summarize(node_event)),
+            TraceEvent::ClientEvent { client, client_event } => write!(f, "    c{client} {}", summarize(client_event)),
             TraceEvent::Connecting { client, node } => write!(f, "c{client} connects to {node}"),
             TraceEvent::Connected { client, node } => write!(f, "c{client} is connected to {node}"),
             TraceEvent::ConnectionBroken { client, node } => write!(f, "c{client} has lost its connection to {node}"),
-            TraceEvent::LockRequest { client, text, .. } => write!(f, "c{client} {text}"),
+            TraceEvent::ClientActivity { client, text, .. } => write!(f, "c{client} {text}"),
             TraceEvent::ClientCrashed { client } => write!(f, "c{client} crashes"),
             TraceEvent::Disconnected { client } => write!(f, "c{client} is disconnected"),
             other => unreachable!("{other:?} is not a client event"),

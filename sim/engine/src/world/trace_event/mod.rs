@@ -74,7 +74,7 @@ pub struct FaultText {
 
 /// The kind of a disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DiskWork {
+pub enum DiskOperationKind {
     Create,
     /// A write together with its sync.
     Write,
@@ -103,7 +103,7 @@ pub enum TraceEvent {
     /// The message, or this copy of it, never arrives.
     Lost {
         message_id: MessageId,
-        why: Loss,
+        reason: Loss,
     },
     /// The message arrived at a paused receiver and is queued there.
     HeldByPause {
@@ -127,7 +127,7 @@ pub enum TraceEvent {
     /// A member refuses to start because of the contents of its disk.
     StartRejected {
         node: NodeId,
-        why: String,
+        reason: String,
     },
     /// An injected fault crashed a member.
     Crashed {
@@ -164,7 +164,7 @@ pub enum TraceEvent {
         is_end_of_iteration: bool,
     },
     /// A member learns that its link to a peer works or is broken.
-    Link {
+    LinkChanged {
         /// The member that is notified.
         node: NodeId,
         peer: NodeId,
@@ -197,7 +197,7 @@ pub enum TraceEvent {
         /// Unique within one incarnation.
         op: OpId,
         file: FileId,
-        work: DiskWork,
+        work: DiskOperationKind,
         /// The facts, such as promises and acceptances, that the written bytes contain.
         facts: Vec<Fact>,
     },
@@ -231,7 +231,7 @@ pub enum TraceEvent {
     },
     /// The action of the preceding `PlanAction` had no effect.
     NoEffect {
-        why: &'static str,
+        reason: &'static str,
         /// The line's position in the plan.
         line: usize,
     },
@@ -301,12 +301,12 @@ pub enum TraceEvent {
         number: u32,
         outcome: Outcome,
         /// If the outcome is not `Done`, the reason. If it is `Done` but contains no replies, the reply as text.
-        why: Option<String>,
+        reason: Option<String>,
     },
     /// A client reports a trace event of its own, for example that it retries or tries another member.
     ClientEvent {
         client: u8,
-        node_event: ClientEvent,
+        client_event: ClientEvent,
     },
     /// A client opens a connection to a member.
     Connecting {
@@ -324,7 +324,7 @@ pub enum TraceEvent {
     },
     /// A client obtains, uses or loses a lock, a leadership or a semaphore permit. The variant also reports that a
     /// client observes the leader of an election, or uses a stream of etcd's protocol.
-    LockRequest {
+    ClientActivity {
         client: u8,
         /// A word or two for diagrams.
         label: &'static str,

@@ -6,16 +6,16 @@ use iosdb_core::{Index, NodeEvent, NodeId, NodeSet, Output, StepDown, Time, View
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub(super) struct Candidacy {
+pub(super) struct CandidateChecks {
     /// The latest pre-vote, unless the member has promised a view since.
     pre_vote: Option<PreVote>,
     /// The time of the latest step in which the member may campaign without a pre-vote: the leader of the promised view
     /// has transferred leadership to it, or the member is the leader and moves to a higher view.
-    exempt_at: Option<Time>,
+    pre_vote_exempt_at: Option<Time>,
     /// For each peer: the index below which the parts of its promise for the current view have arrived without a gap.
-    covered: BTreeMap<NodeId, Index>,
+    promise_received_below: BTreeMap<NodeId, Index>,
     /// The peers whose whole promise has arrived.
-    complete: NodeSet,
+    complete_promises: NodeSet,
 }
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ struct PreVote {
     missing_leader: NodeSet,
 }
 
-impl Candidacy {
+impl CandidateChecks {
     pub(super) fn on_message(&mut self, process: &Process, from: NodeId, message: &PeerMessage) {
         match *message {
             PeerMessage::PreVoteReply { view, missing_leader, .. } => {
@@ -37,13 +37,13 @@ impl Candidacy {
                     }
                 }
             }
-            PeerMessage::Transfer { view } if view == process.promised => self.exempt_at = Some(process.now),
+            PeerMessage::Transfer { view } if view == process.promised => self.pre_vote_exempt_at = Some(process.now),
             PeerMessage::Promise(ref promise) if promise.view == process.promised => {
-                let covered = self.covered.entry(from).or_default();
+                let covered = self.promise_received_below.entry(from).or_default();
                 if promise.from <= process.commit_index.next().max(*covered) {
                     *covered = promise.to.max(*covered);
                     if promise.to >= promise.end {
-                        self.complete.insert(from);
+                        self.complete_promises.insert(from);
                     }
                 }
             }
@@ -65,12 +65,12 @@ impl Candidacy {
                 let only_self = NodeSet::only(node);
                 self.pre_vote = Some(PreVote { view, replied: only_self, missing_leader: only_self });
             }
-            NodeEvent::SteppedDown { why: StepDown::Renewed, .. } => self.exempt_at = Some(now),
+            NodeEvent::SteppedDown { reason: StepDown::Renewed, .. } => self.pre_vote_exempt_at = Some(now),
             NodeEvent::Promised { view } => {
-                let Self { pre_vote, exempt_at, .. } = std::mem::take(self);
+                let Self { pre_vote, pre_vote_exempt_at: exempt_at, .. } = std::mem::take(self);
                 let is_candidacy = view.node == node && view != View::first_of(view.epoch());
                 let has_won = pre_vote.is_some_and(|PreVote { replied, missing_leader, .. }| {
-                    epoch.quorums.phase1(missing_leader) && epoch.quorums.phase2(replied)
+                    epoch.quorums.is_phase1_quorum(missing_leader) && epoch.quorums.is_phase2_quorum(replied)
                 });
                 process.require(!is_candidacy || has_won || exempt_at == Some(now), Leadership, || {
                     format!("campaigns for {view} without a won pre-vote, or a handover of {promised}")
@@ -80,8 +80,8 @@ impl Candidacy {
                 format!("campaigns for {view} with commit index {commit_index}; its epoch begins at {}", epoch.first)
             })?,
             NodeEvent::Leading { view, .. } => {
-                let complete = self.complete.with(node);
-                process.require(view == promised && epoch.quorums.phase1(complete), Leadership, || {
+                let complete = self.complete_promises.with(node);
+                process.require(view == promised && epoch.quorums.is_phase1_quorum(complete), Leadership, || {
                     format!("leads {view}, but has whole promises of {promised} only from {complete}")
                 })?;
             }

@@ -5,7 +5,7 @@ use crate::oracle::Oracle::Read;
 use iosdb_core::{NodeEvent, Output, Time, View, message::PeerMessage};
 
 #[derive(Debug)]
-pub(super) struct Grants {
+pub(super) struct LeaseGrantChecks {
     /// When the process started. `None` once it has entered another epoch.
     started_at: Option<Time>,
     /// The view and the arrival time of the latest heartbeat.
@@ -14,7 +14,7 @@ pub(super) struct Grants {
     granted: Option<(View, Time)>,
 }
 
-impl Grants {
+impl LeaseGrantChecks {
     pub(super) fn new(now: Time) -> Self {
         Self { started_at: Some(now), heartbeat: None, granted: None }
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 type Nonce = (Incarnation, u64);
 
 #[derive(Debug, Default)]
-pub(super) struct Leading {
+pub(super) struct LeaderChecks {
     /// The latest view that the process has led.
     view: View,
     stage: Stage,
@@ -37,7 +37,7 @@ enum Stage {
     SteppedDown,
 }
 
-impl Leading {
+impl LeaderChecks {
     pub(super) fn on_request(&mut self, connection: ConnectionId, request: &ClientRequest) {
         if let Body::Admin(Admin::Transfer { .. }) = request.body {
             self.transfer_requests.insert((connection, request.tag));
@@ -108,11 +108,11 @@ impl Leading {
                 self.stage = Stage::Serving;
             }
             // The last leader of an epoch is exempt: it campaigns in the next epoch, whether or not it has followers.
-            NodeEvent::SteppedDown { view, why: StepDown::Renewed }
+            NodeEvent::SteppedDown { view, reason: StepDown::Renewed }
                 if epoch.last.is_none_or(|last| commit_index < last) =>
             {
                 let followers = self.followers_since(process, Time::ZERO);
-                process.require(epoch.quorums.phase2(followers), Leadership, || {
+                process.require(epoch.quorums.is_phase2_quorum(followers), Leadership, || {
                     format!("moves above {view} without a pre-vote, but only {followers} have followed it")
                 })?;
             }
@@ -158,7 +158,7 @@ impl Leading {
                 self.rounds.entry(number).or_insert(process.now);
                 self.require_leading(process, view, "sends a heartbeat")
             }
-            PeerMessage::Entries { leading: Some(ref leading), .. } => {
+            PeerMessage::Entries { leader_state: Some(ref leading), .. } => {
                 self.require_serving(process, Recovery, "bounds a repair")?;
                 process.require(leading.1 >= process.commit_index, Recovery, || {
                     format!("bounds a repair by {}, but has committed up to {}", leading.1, process.commit_index)
@@ -173,7 +173,7 @@ impl Leading {
                 let is_confirmed = self.index_requests.get(&(reader, nonce)).is_some_and(|&(arrived_at, promised)| {
                     let followers = self.followers_since(process, arrived_at);
                     let followers = if promised == self.view { followers.with(reader) } else { followers };
-                    epoch.quorums.phase2(followers) || self.has_lease(process, epoch)
+                    epoch.quorums.is_phase2_quorum(followers) || self.has_lease(process, epoch)
                 });
                 process.require(is_confirmed, Read, || {
                     format!("sends {reader} a read index that no quorum has confirmed since the request")
@@ -205,7 +205,7 @@ impl Leading {
         epoch.lease().is_some_and(|lease| {
             let error_ppm = u128::from(lease.clock_error_ppm);
             let safe_duration = u128::from(lease.duration.0) * (1_000_000 - error_ppm) / (1_000_000 + error_ppm);
-            epoch.quorums.phase2(self.followers_since(process, process.now - Nanos(safe_duration as u64)))
+            epoch.quorums.is_phase2_quorum(self.followers_since(process, process.now - Nanos(safe_duration as u64)))
         })
     }
 }

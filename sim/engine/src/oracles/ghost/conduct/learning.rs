@@ -8,16 +8,16 @@ use iosdb_core::{
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
-pub(super) struct Learning {
+pub(super) struct LearnerChecks {
     /// The proposals that the member knows of, each with the members that have reported accepting it.
     proposals: BTreeMap<(Index, Digest, View), NodeSet>,
     /// The batches for which the member has counted a quorum, or that a peer has reported as chosen.
     chosen: BTreeSet<(Index, Digest)>,
     /// The highest commit index in the messages of each view.
-    advertised: BTreeMap<View, Index>,
+    advertised_commit_indexes: BTreeMap<View, Index>,
 }
 
-impl Learning {
+impl LearnerChecks {
     pub(super) fn new(recovered: &Recovered) -> Self {
         let accepted = recovered.entries.iter().filter_map(|entry| {
             entry.accepted.as_ref().map(|(view, batch)| ((entry.index, batch.digest(), *view), NodeSet::EMPTY))
@@ -30,13 +30,13 @@ impl Learning {
             PeerMessage::Accept { view, index, ref batch, commit_index, .. }
             | PeerMessage::Delegate { view, index, ref batch, commit_index } => {
                 self.acceptors(view, index, batch.digest());
-                self.advertise(view, commit_index);
+                self.record_advertised_commit(view, commit_index);
             }
             PeerMessage::AcceptDigest(ref accept) => {
                 self.acceptors(accept.view, accept.index, accept.digest);
-                self.advertise(accept.view, accept.commit_index);
+                self.record_advertised_commit(accept.view, accept.commit_index);
             }
-            PeerMessage::Heartbeat { view, commit_index, .. } => self.advertise(view, commit_index),
+            PeerMessage::Heartbeat { view, commit_index, .. } => self.record_advertised_commit(view, commit_index),
             PeerMessage::Accepted { view, index, digest, .. } => _ = self.acceptors(view, index, digest).insert(from),
             PeerMessage::Chosen { index, digest, .. } if index > process.commit_index => {
                 self.chosen.insert((index, digest));
@@ -52,8 +52,8 @@ impl Learning {
         self.proposals.entry((index, digest, view)).or_default()
     }
 
-    fn advertise(&mut self, view: View, commit_index: Index) {
-        let highest = self.advertised.entry(view).or_default();
+    fn record_advertised_commit(&mut self, view: View, commit_index: Index) {
+        let highest = self.advertised_commit_indexes.entry(view).or_default();
         *highest = commit_index.max(*highest);
     }
 
@@ -77,17 +77,18 @@ impl Learning {
             NodeEvent::Chosen { view, index, digest } => {
                 let acceptors = *self.acceptors(view, index, digest);
                 self.chosen.insert((index, digest));
-                process.require(epoch.quorums.phase2(acceptors), Commit, || {
+                process.require(epoch.quorums.is_phase2_quorum(acceptors), Commit, || {
                     format!("counts {index} of {view} as chosen, but has acceptances only from {acceptors}")
                 })?;
             }
             // Commits that come from the member's own disk or from promises are checked when the member reads those.
-            NodeEvent::Committed { how: Learned::Journal | Learned::Recovered, .. } => {}
+            NodeEvent::Committed { learned: Learned::Journal | Learned::Recovered, .. } => {}
             NodeEvent::Committed { index, digest, .. } => {
                 let is_covered = |(view, commit_index): (&View, &Index)| {
                     index <= *commit_index && self.proposals.contains_key(&(index, digest, *view))
                 };
-                let is_known = self.chosen.remove(&(index, digest)) || self.advertised.iter().rev().any(is_covered);
+                let is_known =
+                    self.chosen.remove(&(index, digest)) || self.advertised_commit_indexes.iter().rev().any(is_covered);
                 process
                     .require(is_known, Commit, || format!("commits {index}, but nothing shows that batch chosen"))?;
             }

@@ -18,27 +18,27 @@ use super::{
     epochs::{EpochRange, Epochs},
 };
 use crate::oracle::Oracle;
-use candidacy::Candidacy;
-use grants::Grants;
+use candidacy::CandidateChecks;
+use grants::LeaseGrantChecks;
 use iosdb_core::{Index, Input, NodeEvent, NodeId, Output, Time, View, journal::Recovered, message::PeerMessage};
-use leading::Leading;
-use learning::Learning;
-use repair::Repair;
-use serving::Serving;
+use leading::LeaderChecks;
+use learning::LearnerChecks;
+use repair::RepairChecks;
+use serving::ServingChecks;
 use std::collections::BTreeSet;
 
 /// The checks of one process.
 #[derive(Debug)]
-pub(super) struct Conduct {
+pub(super) struct ProcessChecks {
     process: Process,
     /// The committed indexes above the commit index.
     committed: BTreeSet<Index>,
-    candidacy: Candidacy,
-    grants: Grants,
-    leading: Leading,
-    learning: Learning,
-    repair: Repair,
-    serving: Serving,
+    candidacy: CandidateChecks,
+    grants: LeaseGrantChecks,
+    leading: LeaderChecks,
+    learning: LearnerChecks,
+    repair: RepairChecks,
+    serving: ServingChecks,
 }
 
 /// The state of a process before the output that is being checked.
@@ -63,19 +63,19 @@ impl Process {
     }
 }
 
-impl Conduct {
+impl ProcessChecks {
     pub(super) fn new(now: Time, recovered: &Recovered) -> Self {
         let node = recovered.identity.node;
         let promised = recovered.identity.promised;
         let mut conduct = Self {
             process: Process { node, now, promised, commit_index: Index::ZERO, led_view: View::ZERO },
             committed: recovered.entries.iter().filter(|entry| entry.committed).map(|entry| entry.index).collect(),
-            candidacy: Candidacy::default(),
-            grants: Grants::new(now),
-            leading: Leading::default(),
-            learning: Learning::new(recovered),
-            repair: Repair::new(recovered),
-            serving: Serving::default(),
+            candidacy: CandidateChecks::default(),
+            grants: LeaseGrantChecks::new(now),
+            leading: LeaderChecks::default(),
+            learning: LearnerChecks::new(recovered),
+            repair: RepairChecks::new(recovered),
+            serving: ServingChecks::default(),
         };
         conduct.commit_through(recovered.base.plus(recovered.evicted.len() as u64));
         conduct

@@ -6,7 +6,7 @@ use crate::oracle::Oracle::Recovery;
 use iosdb_core::{Incarnation, Index, NodeEvent, Output, journal::Recovered, message::PeerMessage};
 
 #[derive(Debug)]
-pub(super) struct Repair {
+pub(super) struct RepairChecks {
     incarnation: Incarnation,
     /// The highest index that may be lost, as found by recovery at startup. Zero after the repair.
     lost_through: Index,
@@ -15,7 +15,7 @@ pub(super) struct Repair {
     target: Index,
 }
 
-impl Repair {
+impl RepairChecks {
     pub(super) fn new(&Recovered { ref identity, lost_through, .. }: &Recovered) -> Self {
         // Evidence from a peer may reveal a loss after startup. Such a loss has no known upper bound.
         let target = if lost_through == Index::ZERO { Index::MAX } else { lost_through };
@@ -28,7 +28,7 @@ impl Repair {
         message: &PeerMessage,
         epochs: &Epochs,
     ) -> Result<(), PropertyViolation> {
-        if let PeerMessage::Entries { nonce: (incarnation, _), leading: Some(leading), .. } = message
+        if let PeerMessage::Entries { nonce: (incarnation, _), leader_state: Some(leading), .. } = message
             && let (view, commit_index) = **leading
             && *incarnation == self.incarnation
             && view >= process.promised
@@ -51,7 +51,7 @@ impl Repair {
     ) -> Result<(), PropertyViolation> {
         match output {
             Output::Event(NodeEvent::WindowOpened { commit_index, .. }) => self.lower_target(*commit_index, epoch),
-            Output::Event(NodeEvent::Whole) => {
+            Output::Event(NodeEvent::LogRepaired) => {
                 self.lost_through = Index::ZERO;
                 process.require(process.commit_index >= self.target, Recovery, || match self.target {
                     Index::MAX => "ends its repair before a current leader has answered this incarnation".to_string(),

@@ -12,16 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 type Nonce = (Incarnation, u64);
 
 #[derive(Debug, Default)]
-pub(super) struct Serving {
+pub(super) struct ServingChecks {
     applied: Index,
     /// The member's requests for a read index or for high-water marks, in the order in which they were first sent.
     rounds: Vec<Round>,
     /// The sequence number of each read, by order of first arrival. `None` stands for a stale read.
     reads: BTreeMap<(ConnectionId, u64), Option<usize>>,
     /// How many reads had arrived when the member last confirmed reads by itself, as a leader or as a quorum of one.
-    own_reads: usize,
+    self_confirmed_reads: usize,
     /// For each write: how many of its attempts no leader can have queued.
-    unqueued: BTreeMap<RequestKey, u32>,
+    unqueued_attempts: BTreeMap<RequestKey, u32>,
     /// The writes that a leader has reported as proposed. They may still be rejected as overloaded when they are
     /// executed.
     proposed: BTreeSet<RequestKey>,
@@ -40,13 +40,13 @@ struct Round {
     replies: Vec<(NodeId, Option<Epoch>, Index)>,
 }
 
-impl Serving {
+impl ServingChecks {
     pub(super) fn on_request(&mut self, connection: ConnectionId, request: &ClientRequest) {
         let number = self.reads.len();
         match request.body {
             Body::Read { mode: ReadMode::Stale, .. } => _ = self.reads.insert((connection, request.tag), None),
             Body::Read { .. } => _ = self.reads.entry((connection, request.tag)).or_insert(Some(number)),
-            Body::Write { .. } => *self.unqueued.entry(request.key()).or_default() += 1,
+            Body::Write { .. } => *self.unqueued_attempts.entry(request.key()).or_default() += 1,
             _ => {}
         }
     }
@@ -54,13 +54,15 @@ impl Serving {
     pub(super) fn on_message(&mut self, from: NodeId, message: &PeerMessage) {
         let (id, reply) = match *message {
             PeerMessage::ReadIndex { nonce, index: Some(index), .. } => ((false, nonce), (from, None, index)),
-            PeerMessage::HighWater { nonce, high, view, .. } => ((true, nonce), (from, Some(view.epoch()), high)),
+            PeerMessage::HighWater { nonce, highest_index: high, view, .. } => {
+                ((true, nonce), (from, Some(view.epoch()), high))
+            }
             PeerMessage::Forwarded { nonce, ref outcome } => {
                 let commands = self.forwarded.get(&nonce).into_iter().flatten();
                 let (first, count) = outcome.range();
                 return commands.skip(first).take(count).flatten().for_each(|write| match outcome {
                     ForwardOutcome::Overloaded { .. } | ForwardOutcome::Invalid { .. } => {
-                        *self.unqueued.entry(*write).or_default() += 1
+                        *self.unqueued_attempts.entry(*write).or_default() += 1
                     }
                     ForwardOutcome::Proposed { .. } => _ = self.proposed.insert(*write),
                     _ => {}
@@ -89,12 +91,12 @@ impl Serving {
                 self.applied = index;
             }
             Output::Event(NodeEvent::ReadQueued { .. } | NodeEvent::LeaseRead { .. }) => {
-                self.own_reads = self.reads.len()
+                self.self_confirmed_reads = self.reads.len()
             }
             Output::Event(NodeEvent::QuorumReadConfirmed { .. })
-                if epoch.quorums.phase1(NodeSet::only(process.node)) =>
+                if epoch.quorums.is_phase1_quorum(NodeSet::only(process.node)) =>
             {
-                self.own_reads = self.reads.len();
+                self.self_confirmed_reads = self.reads.len();
             }
             Output::Send { message: PeerMessage::ReadIndexAsk { nonce, .. }, .. } => self.begin_round((false, nonce)),
             Output::Send { message: PeerMessage::HighWaterAsk { nonce, .. }, .. } => self.begin_round((true, nonce)),
@@ -108,7 +110,8 @@ impl Serving {
             Output::Reply { connection, response: ClientResponse::Read { tag, .. } } => {
                 let is_confirmed = self.reads.get(&(connection, tag)).copied().flatten().is_none_or(|number| {
                     let mut later = self.rounds.iter().rev().take_while(|round| number < round.reads);
-                    number < self.own_reads || later.any(|round| self.confirms(round, process.node, epochs))
+                    number < self.self_confirmed_reads
+                        || later.any(|round| self.is_round_confirmed(round, process.node, epochs))
                 });
                 process.require(is_confirmed, Read, || {
                     format!("answers a read at {}, which no round since its arrival allows", self.applied)
@@ -136,7 +139,7 @@ impl Serving {
 
     /// Uses up one of the attempts in `unqueued`. Returns false if the write has none left.
     fn take_attempt(&mut self, write: RequestKey) -> bool {
-        match self.unqueued.get_mut(&write) {
+        match self.unqueued_attempts.get_mut(&write) {
             Some(attempts) if *attempts > 0 => {
                 *attempts -= 1;
                 true
@@ -147,12 +150,12 @@ impl Serving {
 
     /// Whether the member has applied the leader's read index, or the high-water marks of a phase 1 quorum of one
     /// epoch.
-    fn confirms(&self, round: &Round, node: NodeId, epochs: &Epochs) -> bool {
+    fn is_round_confirmed(&self, round: &Round, node: NodeId, epochs: &Epochs) -> bool {
         let reached = || round.replies.iter().filter(|(.., index)| *index <= self.applied);
         reached().any(|&(_, epoch, _)| {
             let Some(number) = epoch else { return true };
             let members = reached().filter(|reply| reply.1 == epoch).map(|reply| reply.0).chain([node]);
-            epochs.range_of(number).is_ok_and(|epoch| epoch.quorums.phase1(members.collect()))
+            epochs.range_of(number).is_ok_and(|epoch| epoch.quorums.is_phase1_quorum(members.collect()))
         })
     }
 }

@@ -6,7 +6,7 @@
 //! or a later one. The model never sees a record that is not durable, so a step that relies on such a record breaks
 //! a guard (a precondition of an action in the model).
 
-use super::{Action, Checked, Mapping, Member, Reader, view_value};
+use super::{Action, CheckResult, Member, Reader, RefinementMapping, view_value};
 use iosdb_core::{
     Digest, Epoch, Index, Learned, NodeId, View,
     journal::{Fact, Recovered},
@@ -14,8 +14,8 @@ use iosdb_core::{
 use iosdb_proof::eval::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Mapping {
-    pub fn on_durable(&mut self, node: NodeId, fact: &Fact) -> Checked {
+impl RefinementMapping {
+    pub fn on_durable(&mut self, node: NodeId, fact: &Fact) -> CheckResult {
         let member = self.member(node);
         match *fact {
             Fact::Identity(ref identity) => {
@@ -33,13 +33,13 @@ impl Mapping {
 
     /// Called when the member announces `view`. Passes the member's durable acceptances up to that view to the model,
     /// and then its promise of `view`, if that promise is durable.
-    pub(super) fn announce(&mut self, node: NodeId, view: View) -> Checked {
+    pub(super) fn announce(&mut self, node: NodeId, view: View) -> CheckResult {
         let Member { id: m, durable_promise, .. } = *self.member(node);
         self.accept_up_to(node, view.min(durable_promise))?;
         if view <= durable_promise { self.promise(m, view) } else { Ok(()) }
     }
 
-    fn promise(&mut self, m: Value, view: View) -> Checked {
+    fn promise(&mut self, m: Value, view: View) -> CheckResult {
         let arguments = [m, view_value(view)];
         if self.model.holds("promised", &arguments) {
             Ok(())
@@ -48,7 +48,7 @@ impl Mapping {
         }
     }
 
-    pub(super) fn accept_up_to(&mut self, node: NodeId, last: View) -> Checked {
+    pub(super) fn accept_up_to(&mut self, node: NodeId, last: View) -> CheckResult {
         let m = self.member(node).id;
         while let Some(&(view, index, digest)) = self.member(node).unannounced.first().filter(|first| first.0 <= last) {
             self.member(node).unannounced.pop_first();
@@ -71,12 +71,14 @@ impl Mapping {
         Some(view_value(view)) < self.model.highest("promised", &[m])
     }
 
-    pub fn on_restart(&mut self, node: NodeId, recovered: &Recovered) -> Checked {
+    pub fn on_restart(&mut self, node: NodeId, recovered: &Recovered) -> CheckResult {
         let Recovered { identity, base, evicted, entries, .. } = recovered;
         let previous = self.members.remove(&node).filter(|_| !self.replaced.contains(node));
         self.replaced.remove(node);
-        let m = previous.as_ref().map_or_else(|| self.model.cluster.member(node, identity.nonce), |member| member.id);
-        let zero = self.model.cluster.zero();
+        let m = previous
+            .as_ref()
+            .map_or_else(|| self.model.cluster.member(node, identity.directory_id), |member| member.id);
+        let zero = self.model.cluster.base_index();
         let (durable_promise, unannounced) =
             previous.map_or((View::ZERO, BTreeSet::new()), |member| (member.durable_promise, member.unannounced));
         let member = Member {
@@ -117,7 +119,12 @@ impl Mapping {
 
     /// Handles a record that a restart has found. The record may be new to the model, because a record can survive a
     /// crash although its sync never completed.
-    fn recover(&mut self, node: NodeId, (view, index, digest): (View, Index, Digest), is_committed: bool) -> Checked {
+    fn recover(
+        &mut self,
+        node: NodeId,
+        (view, index, digest): (View, Index, Digest),
+        is_committed: bool,
+    ) -> CheckResult {
         let m = self.member(node).id;
         // A committed batch may have replaced an acceptance of another batch and kept that acceptance's view. So the
         // record counts as an acceptance only if its view really proposed this batch.
@@ -129,7 +136,7 @@ impl Mapping {
     }
 
     /// Tells the model which of the member's records have not survived the restart.
-    fn lose_records(&mut self, node: NodeId, recovered: &Recovered) -> Checked {
+    fn lose_records(&mut self, node: NodeId, recovered: &Recovered) -> CheckResult {
         let member = self.member(node);
         member.unannounced.retain(|(view, index, _)| has_survived(recovered, *index, view_value(*view)));
         let m = member.id;
@@ -149,7 +156,7 @@ impl Mapping {
 
     /// Called when the leader of `view` reports its commit index to the current incarnation of `node`, which may be the
     /// leader itself. If the log of `node` is incomplete, this reply sets the index that its repair must reach.
-    pub(super) fn answer_repair(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
+    pub(super) fn answer_repair(&mut self, node: NodeId, view: View, commit_index: Index) -> CheckResult {
         let Member { id: m, promised, .. } = *self.member(node);
         if !self.model.holds("incomplete", &[m]) {
             return Ok(());
@@ -162,7 +169,7 @@ impl Mapping {
         // The model requires a whole window only if that epoch is the epoch of `view`.
         let window =
             if view.epoch() == promised.epoch() { self.model.cluster.window(view.epoch().0.into()) } else { 1 };
-        self.model.attempt(Action::SetRepairTarget, &[m, v, c, c + window]);
+        self.model.try_step(Action::SetRepairTarget, &[m, v, c, c + window]);
         Ok(())
     }
 }

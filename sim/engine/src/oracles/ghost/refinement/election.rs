@@ -3,11 +3,11 @@
 //! Short names stand for values of the model: `m` is a member, `v` the candidate's view, `u` the view of an acceptance,
 //! `i` an index, and `b` a batch.
 
-use super::{Action, Checked, Mapping, Member, view_value};
+use super::{Action, CheckResult, Member, RefinementMapping, view_value};
 use iosdb_core::{Batch, Digest, Index, NodeId, View, message::Promise};
 
-impl Mapping {
-    pub(super) fn campaign(&mut self, node: NodeId, view: View) -> Checked {
+impl RefinementMapping {
+    pub(super) fn campaign(&mut self, node: NodeId, view: View) -> CheckResult {
         let Member { id: m, durable_promise, .. } = *self.member(node);
         if self.model.cluster.owner(view) != m {
             return Err(format!("campaigns for {view}, but in the model that view belongs to another member or disk"));
@@ -21,12 +21,12 @@ impl Mapping {
 
     /// Takes one step of the model for each fact that a `Promise` message reports. The message may be one part of a
     /// longer promise.
-    pub(super) fn report(&mut self, node: NodeId, promise: &Promise) -> Checked {
+    pub(super) fn report(&mut self, node: NodeId, promise: &Promise) -> CheckResult {
         self.announce(node, promise.view)?;
         let m = self.member(node).id;
         let v = view_value(promise.view);
-        let compacted = promise.compacted_through.max(self.model.cluster.zero());
-        if compacted > self.model.cluster.zero() && !self.model.holds("compacted", &[m, compacted.0]) {
+        let compacted = promise.compacted_through.max(self.model.cluster.base_index());
+        if compacted > self.model.cluster.base_index() && !self.model.holds("compacted", &[m, compacted.0]) {
             self.model.step(Action::Compact, &[m, compacted.0])?;
         }
         for entry in &promise.entries {
@@ -58,7 +58,7 @@ impl Mapping {
         Ok(())
     }
 
-    pub(super) fn lead(&mut self, node: NodeId, view: View, recovered: Index) -> Checked {
+    pub(super) fn lead(&mut self, node: NodeId, view: View, recovered: Index) -> CheckResult {
         let Member { id: m, commit_index, .. } = *self.member(node);
         let v = view_value(view);
         // The candidate sends no `Promise` to itself. So the mapping attempts every report action on the candidate's
@@ -66,25 +66,25 @@ impl Mapping {
         for i in commit_index.next().0..=recovered.0 {
             for [_, _, u, ..] in self.model.rows("logged", &[m, i]) {
                 let b = self.model.highest("accepted", &[m, u, i]).expect("each record is an acceptance");
-                self.model.attempt(Action::Report, &[m, v, i, u, b]);
-                self.model.attempt(Action::ReportNewest, &[m, v, i, u]);
+                self.model.try_step(Action::Report, &[m, v, i, u, b]);
+                self.model.try_step(Action::ReportNewest, &[m, v, i, u]);
             }
-            self.model.attempt(Action::ReportEmpty, &[m, v, i]);
+            self.model.try_step(Action::ReportEmpty, &[m, v, i]);
         }
-        self.model.attempt(Action::ReportEnd, &[m, v, recovered.0]);
+        self.model.try_step(Action::ReportEnd, &[m, v, recovered.0]);
         self.member(node).reader.begin_view(recovered);
         self.model.step(Action::Lead, &[v, commit_index.0, recovered.0])
     }
 
     /// The new leader picks the batch for an index of its recovered range. A no-op may either repeat the proposal of an
     /// earlier view or fill a gap, so both actions are tried.
-    pub(super) fn pick(&mut self, view: View, index: Index, digest: Digest) -> Checked {
+    pub(super) fn pick(&mut self, view: View, index: Index, digest: Digest) -> CheckResult {
         let v = view_value(view);
         let i = index.0;
         let b = digest.0;
         if digest != Batch::noop().digest() {
             self.model.step(Action::Pick, &[v, i, b])
-        } else if self.model.attempt(Action::Pick, &[v, i, b]) {
+        } else if self.model.try_step(Action::Pick, &[v, i, b]) {
             Ok(())
         } else {
             self.model.step(Action::PickNothing, &[v, i])

@@ -30,7 +30,7 @@ use reads::{Reader, Round};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of a check. The error describes the member's violation.
-pub type Checked = Result<(), String>;
+pub type CheckResult = Result<(), String>;
 
 /// The current data directory of a node, and the process that runs on it.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ struct Member {
 
 /// Translates the events of one run into steps of the model.
 #[derive(Debug)]
-pub struct Mapping {
+pub struct RefinementMapping {
     model: Model,
     members: BTreeMap<NodeId, Member>,
     /// The nodes whose disk was replaced. At the next start of such a node, its new disk joins the cluster.
@@ -70,7 +70,7 @@ pub struct Mapping {
     outside: BTreeMap<&'static str, u64>,
 }
 
-impl Mapping {
+impl RefinementMapping {
     pub fn new(genesis: &Configuration) -> Self {
         Self {
             model: Model::new(genesis),
@@ -93,7 +93,7 @@ impl Mapping {
     pub fn begin_event(&mut self, event: u64) -> bool {
         self.event = event;
         if self.has_ended {
-            self.count_outside("unchecked_events");
+            self.count_outside_model("unchecked_events");
         }
         !self.has_ended
     }
@@ -112,7 +112,7 @@ impl Mapping {
 
     /// Stops checking this run, because a disk has returned to an earlier state or has regained lost records, which the
     /// model does not allow.
-    pub fn end(&mut self) {
+    pub fn stop_checking(&mut self) {
         self.has_ended = true;
         self.outside.insert("runs_ended_early", 1);
     }
@@ -120,10 +120,10 @@ impl Mapping {
     /// Records that a member runs on an old copy of its disk, and that its peers therefore reject it. The ghost does
     /// not forward that member's events, so the model sees a silent member.
     pub fn on_rejected_copy(&mut self) {
-        self.count_outside("rejected_copies");
+        self.count_outside_model("rejected_copies");
     }
 
-    pub fn on_node_event(&mut self, node: NodeId, node_event: &NodeEvent) -> Checked {
+    pub fn on_node_event(&mut self, node: NodeId, node_event: &NodeEvent) -> CheckResult {
         let Member { id: m, commit_index, .. } = *self.member(node);
         match *node_event {
             NodeEvent::Promised { view } => self.member(node).promised = view,
@@ -141,7 +141,7 @@ impl Mapping {
             NodeEvent::Chosen { view, index, digest } => {
                 self.model.step(Action::Count, &[m, view_value(view), index.0, digest.0])?;
             }
-            NodeEvent::Committed { index, digest, how: source } => self.commit(node, index, digest, source)?,
+            NodeEvent::Committed { index, digest, learned: source } => self.commit(node, index, digest, source)?,
             NodeEvent::Applied { index, digest, .. } => {
                 // The member's committed prefix in the model already includes this index. The step checks that the
                 // executed batch is the committed one.
@@ -152,7 +152,7 @@ impl Mapping {
                 self.install(node, index)?;
                 self.member(node).reader.applied = index;
             }
-            NodeEvent::Whole if self.model.holds("incomplete", &[m]) => {
+            NodeEvent::LogRepaired if self.model.holds("incomplete", &[m]) => {
                 self.model.step(Action::FinishRepair, &[m, commit_index.0])?
             }
             NodeEvent::Entered { epoch, first } => self.enter(m, epoch, first)?,
@@ -164,7 +164,7 @@ impl Mapping {
         Ok(())
     }
 
-    pub fn on_send(&mut self, node: NodeId, to: NodeSet, message: &PeerMessage) -> Checked {
+    pub fn on_send(&mut self, node: NodeId, to: NodeSet, message: &PeerMessage) -> CheckResult {
         match *message {
             PeerMessage::Promise(ref promise) => self.report(node, promise),
             PeerMessage::Accept { view, commit_index, .. } => self.raise_commit_index(node, view, commit_index),
@@ -183,7 +183,7 @@ impl Mapping {
                 self.acknowledge(node, view)
             }
             PeerMessage::Transfer { view } | PeerMessage::Released { view } => self.release(view, to),
-            PeerMessage::Entries { nonce: (incarnation, _), leading: Some(ref leading), .. } => {
+            PeerMessage::Entries { nonce: (incarnation, _), leader_state: Some(ref leading), .. } => {
                 let requester = to.iter().find(|requester| self.member(*requester).incarnation == incarnation);
                 requester.map_or(Ok(()), |requester| self.answer_repair(requester, leading.0, leading.1))
             }
@@ -192,7 +192,7 @@ impl Mapping {
                 to.iter().try_for_each(|follower| self.on_read_index(node, follower, nonce, index))
             }
             PeerMessage::HighWaterAsk { nonce, .. } => self.begin_quorum_read(node, Some(nonce)),
-            PeerMessage::HighWater { nonce, high, .. } => {
+            PeerMessage::HighWater { nonce, highest_index: high, .. } => {
                 to.iter().try_for_each(|requester| self.report_high_water(node, requester, nonce, high))
             }
             _ => Ok(()),
@@ -201,16 +201,16 @@ impl Mapping {
 
     /// Raises the model's commit index of `view` to `commit_index`, if `node` leads that view. A delegate only repeats
     /// the leader's commit index, so its messages change nothing.
-    fn raise_commit_index(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
+    fn raise_commit_index(&mut self, node: NodeId, view: View, commit_index: Index) -> CheckResult {
         if node != view.node {
             return Ok(());
         }
         let v = view_value(view);
-        let in_model = self.model.highest("commit_index", &[v]).unwrap_or(self.model.cluster.zero().0);
+        let in_model = self.model.highest("commit_index", &[v]).unwrap_or(self.model.cluster.base_index().0);
         (in_model..commit_index.0).try_for_each(|c| self.model.step(Action::RaiseCommitIndex, &[v, c, c + 1]))
     }
 
-    fn commit(&mut self, node: NodeId, index: Index, digest: Digest, source: Learned) -> Checked {
+    fn commit(&mut self, node: NodeId, index: Index, digest: Digest, source: Learned) -> CheckResult {
         let Member { id: m, promised, .. } = *self.member(node);
         let v = view_value(promised);
         let i = index.0;
@@ -230,7 +230,7 @@ impl Mapping {
         self.extend_prefix(node)
     }
 
-    fn extend_prefix(&mut self, node: NodeId) -> Checked {
+    fn extend_prefix(&mut self, node: NodeId) -> CheckResult {
         loop {
             let member = self.member(node);
             let m = member.id;
@@ -243,7 +243,7 @@ impl Mapping {
     }
 
     /// Records that the member has loaded a snapshot, from a peer or from an earlier incarnation.
-    fn install(&mut self, node: NodeId, index: Index) -> Checked {
+    fn install(&mut self, node: NodeId, index: Index) -> CheckResult {
         let Member { id: m, commit_index, .. } = *self.member(node);
         if index > commit_index {
             self.model.step(Action::Install, &[m, index.0])?;
@@ -252,7 +252,7 @@ impl Mapping {
         self.extend_prefix(node)
     }
 
-    fn enter(&mut self, m: Value, epoch: Epoch, first: Index) -> Checked {
+    fn enter(&mut self, m: Value, epoch: Epoch, first: Index) -> CheckResult {
         self.model.step(Action::Enter, &[m, epoch.0.into(), first.minus(1).0, first.0])
     }
 
@@ -260,7 +260,7 @@ impl Mapping {
         self.members.get_mut(&node).expect("a node starts before its other events")
     }
 
-    fn count_outside(&mut self, reason: &'static str) {
+    fn count_outside_model(&mut self, reason: &'static str) {
         *self.outside.entry(reason).or_default() += 1;
     }
 }

@@ -1,7 +1,7 @@
 //! The model of the protocol's proof, as it applies to one simulated run: the model's state, the values of its sorts
 //! (types), and the meaning of its fixed symbols (the functions and relations that no action changes).
 
-use super::{Checked, StepCounts};
+use super::{CheckResult, StepCounts};
 use crate::oracles::ghost::epochs::Epochs;
 use iosdb_core::{
     Change, Configuration, DataDirectoryId, Digest, Epoch, Index, NodeId, NodeSet, View, journal::EnteredEpoch,
@@ -93,7 +93,7 @@ fn view_of(value: Value) -> View {
 }
 
 /// Stands for no member. It is the owner of a view whose node has no vote in the view's epoch.
-const NOBODY: Value = Value::MAX;
+const NO_MEMBER: Value = Value::MAX;
 
 /// A minimal quorum. Supersets are left out, because they would not change the result of any guard.
 #[derive(Debug)]
@@ -111,9 +111,9 @@ struct Voters {
 }
 
 /// Evaluates a fixed symbol of the model for a row of arguments.
-type Meaning = fn(&Cluster, &Row) -> Value;
+type SymbolEvaluator = fn(&Cluster, &Row) -> Value;
 
-fn meaning(symbol: &str) -> Meaning {
+fn symbol_evaluator(symbol: &str) -> SymbolEvaluator {
     match symbol {
         "owner" => |cluster, &[v, ..]| cluster.owner(view_of(v)),
         "epoch_of" => |_, &[v, ..]| view_of(v).epoch().0.into(),
@@ -124,9 +124,9 @@ fn meaning(symbol: &str) -> Meaning {
             (nodes.contains(node_of(m)) && cluster.voter(epoch, node_of(m)) == m).into()
         },
         "is_change" => |cluster, &[b, e, ..]| {
-            cluster.epochs.begun_by(Digest(b)).is_some_and(|epoch| Value::from(epoch.0) == e + 1).into()
+            cluster.epochs.epoch_begun_by(Digest(b)).is_some_and(|epoch| Value::from(epoch.0) == e + 1).into()
         },
-        "zero" => |cluster, _| cluster.zero().0,
+        "zero" => |cluster, _| cluster.base_index().0,
         "next" => |_, &[i, j, ..]| (j == i + 1).into(),
         "in_window" => |cluster, &[e, i, j, ..]| (j <= i + cluster.window(e)).into(),
         "window_apart" => |cluster, &[e, i, j, ..]| (j >= i + cluster.window(e)).into(),
@@ -139,7 +139,7 @@ fn meaning(symbol: &str) -> Meaning {
 #[derive(Debug)]
 pub struct Cluster {
     /// One entry for each symbol of the model; `None` for a symbol that belongs to the state.
-    meanings: Vec<Option<Meaning>>,
+    symbol_evaluators: Vec<Option<SymbolEvaluator>>,
     epochs: Epochs,
     voters: Vec<Voters>,
     quorums: Vec<Quorum>,
@@ -155,7 +155,9 @@ pub struct Cluster {
 
 impl Interpretation for Cluster {
     fn apply(&self, symbol: SymbolId, arguments: &Row) -> Value {
-        self.meanings[symbol].expect("only fixed symbols are interpreted, and each has a meaning")(self, arguments)
+        self.symbol_evaluators[symbol].expect("only fixed symbols are interpreted, and each has a meaning")(
+            self, arguments,
+        )
     }
 
     fn values(&self, sort: SortId) -> &[Value] {
@@ -173,7 +175,9 @@ impl Cluster {
     fn new(genesis: &Configuration) -> Self {
         let symbols = PROGRAM.model().symbols.iter();
         let mut cluster = Self {
-            meanings: symbols.map(|symbol| (!symbol.is_state).then(|| meaning(&symbol.name))).collect(),
+            symbol_evaluators: symbols
+                .map(|symbol| (!symbol.is_state).then(|| symbol_evaluator(&symbol.name)))
+                .collect(),
             epochs: Epochs::new(genesis),
             voters: Vec::new(),
             quorums: Vec::new(),
@@ -192,12 +196,12 @@ impl Cluster {
     }
 
     /// The index after which the log begins: 0, or the last index of the backup that the cluster was restored from.
-    pub fn zero(&self) -> Index {
+    pub fn base_index(&self) -> Index {
         Index(self.indexes[0])
     }
 
     pub fn highest_commit_index(&self) -> Index {
-        self.zero().plus(self.indexes.len() as u64 - 1)
+        self.base_index().plus(self.indexes.len() as u64 - 1)
     }
 
     pub fn on_change_requested(&mut self, change: &Change) {
@@ -219,7 +223,7 @@ impl Cluster {
     fn add_last_epoch(&mut self) {
         let epoch = self.voters.len() as Value;
         let range = self.epochs.last_range().clone();
-        let mut members = [NOBODY; _];
+        let mut members = [NO_MEMBER; _];
         for (position, node) in range.spec.members.iter().enumerate() {
             let directory_id = range.disks.get(position);
             members[usize::from(node.0)] =
@@ -228,7 +232,9 @@ impl Cluster {
         self.voters.push(Voters { window: range.spec.window, members });
         let all: NodeSet = range.spec.members.iter().copied().collect();
         for phase in [1, 2] {
-            let holds = |nodes| if phase == 1 { range.quorums.phase1(nodes) } else { range.quorums.phase2(nodes) };
+            let holds = |nodes| {
+                if phase == 1 { range.quorums.is_phase1_quorum(nodes) } else { range.quorums.is_phase2_quorum(nodes) }
+            };
             let minimal = all.subsets().filter(|set| holds(*set) && set.iter().all(|node| !holds(set.without(node))));
             self.quorums.extend(minimal.map(|nodes| Quorum { epoch, phase, nodes }));
         }
@@ -238,7 +244,7 @@ impl Cluster {
     /// Whether a member has entered `epoch` with the configuration that the model has for that epoch. The proof assumes
     /// that an epoch has the same configuration at all members.
     pub fn agrees_with(&self, epoch: Epoch, entered: &EnteredEpoch) -> bool {
-        self.epochs.range_of(epoch).is_ok_and(|range| range.spec == entered.draft && range.disks == entered.disks)
+        self.epochs.range_of(epoch).is_ok_and(|range| range.spec == entered.spec && range.disks == entered.disks)
     }
 
     /// The value that stands for this data directory in the model, where each directory is a separate member.
@@ -265,7 +271,7 @@ impl Cluster {
     }
 
     fn voter(&self, epoch: Value, node: NodeId) -> Value {
-        self.voters.get(epoch as usize).map_or(NOBODY, |voters| voters.members[usize::from(node.0)])
+        self.voters.get(epoch as usize).map_or(NO_MEMBER, |voters| voters.members[usize::from(node.0)])
     }
 
     fn is_quorum(&self, quorum: Value, epoch: Value, phase: u8) -> bool {
@@ -289,7 +295,7 @@ impl Model {
     }
 
     /// Performs an action that corresponds to a trace event. A failed guard is a violation.
-    pub fn step(&mut self, action: Action, arguments: &[Value]) -> Checked {
+    pub fn step(&mut self, action: Action, arguments: &[Value]) -> CheckResult {
         self.perform(action, arguments).map_err(|guard| {
             let (name, parameters) = PROGRAM.signature(action as usize);
             let variables = parameters.iter().map(|parameter| &PROGRAM.model().variables[*parameter]);
@@ -302,7 +308,7 @@ impl Model {
 
     /// Performs an action that has no trace event, if the action's guards hold. A failed guard is not a violation here,
     /// but a later step that relies on the action then fails.
-    pub fn attempt(&mut self, action: Action, arguments: &[Value]) -> bool {
+    pub fn try_step(&mut self, action: Action, arguments: &[Value]) -> bool {
         self.perform(action, arguments).is_ok()
     }
 

@@ -22,13 +22,13 @@ fn detects_proposal_that_conflicts_with_chosen_batch() {
         for proposed_first in [true, false] {
             let mut test = Fixture::with_leader(N0, N1, 1);
             test.proposes(old, 1, 1);
-            test.stores(N0, old, 1, 1);
+            test.stores_acceptance(N0, old, 1, 1);
             test.elect(N2, N0, 2, vec![entry(1, Some((old, 1)))]);
             if proposed_first {
                 test.proposes(new, 1, number);
-                test.stores(N1, old, 1, 1);
+                test.stores_acceptance(N1, old, 1, 1);
             } else {
-                test.stores(N1, old, 1, 1);
+                test.stores_acceptance(N1, old, 1, 1);
                 test.proposes(new, 1, number);
             }
             if valid { test.assert_ok() } else { test.assert_violation(Oracle::Agreement, "chosen in 1.n0") }
@@ -43,9 +43,9 @@ fn acceptances_of_different_views_do_not_form_a_quorum() {
     for valid in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.proposes(old, 1, 1);
-        test.stores(N0, old, 1, 1);
+        test.stores_acceptance(N0, old, 1, 1);
         let in_view = if valid { old } else { new };
-        test.stores(N1, in_view, 1, 1);
+        test.stores_acceptance(N1, in_view, 1, 1);
         test.commits(N0, 1, 1);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Commit, "nothing is chosen there") }
     }
@@ -56,7 +56,7 @@ fn detects_commit_of_unchosen_batch() {
     let cases: [fn(&mut Fixture, u64); 6] = [
         |test, number| test.commits(N2, 1, number),
         |test, number| test.applies(N2, 1, number, Nanos::ZERO, 0),
-        |test, number| test.durable(N2, Fact::Committed { index: Index(1), digest: digest(number) }),
+        |test, number| test.makes_durable(N2, Fact::Committed { index: Index(1), digest: digest(number) }),
         |test, number| {
             let chosen =
                 PeerMessage::Chosen { view: View { round: 1, node: N0 }, index: Index(1), digest: digest(number) };
@@ -64,7 +64,7 @@ fn detects_commit_of_unchosen_batch() {
         },
         |test, number| {
             let entries = vec![(Index(1), batch(number))];
-            test.sends(N2, PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries });
+            test.sends(N2, PeerMessage::Entries { nonce: (Incarnation(1), 1), leader_state: None, entries });
         },
         |test, number| {
             let reported = PromiseEntry { committed: true, ..entry(1, Some((View::ZERO, number))) };
@@ -103,7 +103,7 @@ fn detects_commit_index_above_chosen_prefix() {
         let messages = [
             PeerMessage::Heartbeat { view, number: 1, commit_index, prefix: Default::default() },
             PeerMessage::Accept { view, index: Index(3), batch: batch(3), commit_index, coordinator: N0 },
-            PeerMessage::Entries { nonce, leading: Some(Box::new((view, commit_index))), entries: Vec::new() },
+            PeerMessage::Entries { nonce, leader_state: Some(Box::new((view, commit_index))), entries: Vec::new() },
             PeerMessage::Promise(Box::new(Promise { commit_index, ..promise(view, Vec::new()) })),
         ];
         for message in messages {
@@ -164,7 +164,7 @@ fn detects_conflict_with_batch_that_may_still_be_chosen() {
     for (promised, number, valid) in [(true, 2, true), (false, 1, true), (false, 2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.proposes(old, 1, 1);
-        test.stores(N0, old, 1, 1);
+        test.stores_acceptance(N0, old, 1, 1);
         test.stores_identity(N2, new, 1);
         if promised {
             test.stores_identity(N1, new, 1);
@@ -314,7 +314,7 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
         let high = Index(high);
         let commit_index = Index::ZERO;
         let view = view(1, N0);
-        PeerMessage::HighWater { nonce, high, commit_index, view, prefix: Default::default() }
+        PeerMessage::HighWater { nonce, highest_index: high, commit_index, view, prefix: Default::default() }
     };
     // A report is a `HighWater` message, written here as a pair of its sender and the sender's last index. Each case
     // gives the report that is sent before the read arrives, the report that is sent afterwards, whether n2 has
@@ -408,7 +408,7 @@ fn detects_proposal_beyond_the_window() {
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Window, "the window ends at 3") }
     }
     let mut test = Fixture::with_leader(N0, N1, 1);
-    test.stores(N1, view(1, N0), u64::MAX, 1);
+    test.stores_acceptance(N1, view(1, N0), u64::MAX, 1);
     test.assert_violation(Oracle::Window, "is used while");
 }
 

@@ -8,11 +8,11 @@ use iosdb_core::{
 };
 
 /// An earlier view, which n1 leads.
-const OLD: View = View { round: 1, node: N1 };
+const OLD_VIEW: View = View { round: 1, node: N1 };
 /// The view for which n0 campaigns.
-const OWN: View = View { round: 2, node: N0 };
+const OWN_VIEW: View = View { round: 2, node: N0 };
 /// A later view, which n2 leads.
-const NEXT: View = View { round: 3, node: N2 };
+const NEXT_VIEW: View = View { round: 3, node: N2 };
 
 /// A sequence of inputs and outputs of n0. Each method reports one of them, and is named after what n0 does.
 struct Run(Fixture);
@@ -20,45 +20,47 @@ struct Run(Fixture);
 impl Run {
     fn started(lost_through: Index) -> Self {
         let mut test = Fixture::new(QuorumSpec::Majority);
-        test.ghost.on_open(test.now, N0, &empty_disk(N0, OLD, lost_through));
+        test.ghost.on_open(test.now, N0, &empty_disk(N0, OLD_VIEW, lost_through));
         Self(test)
     }
 
     fn follower() -> Self {
-        Self::started(Index::ZERO).waits(100)
+        Self::started(Index::ZERO).advance_millis(100)
     }
 
     fn candidate() -> Self {
-        Self::follower().gets(PeerMessage::Transfer { view: OLD }).promises(OWN)
+        Self::follower().receives(PeerMessage::Transfer { view: OLD_VIEW }).promises(OWN_VIEW)
     }
 
     fn elected(recovered: u64) -> Self {
-        Self::candidate().gets(chunk(1, 10)).emits(NodeEvent::Leading { view: OWN, recovered: Index(recovered) })
+        Self::candidate()
+            .receives(promise_chunk(1, 10))
+            .emits(NodeEvent::Leading { view: OWN_VIEW, recovered: Index(recovered) })
     }
 
     fn leader() -> Self {
-        Self::elected(0).opens().sends(heartbeat(OWN, 1))
+        Self::elected(0).opens_window().sends(heartbeat(OWN_VIEW, 1))
     }
 
-    fn steps(mut self, after: Nanos, input: Input) -> Self {
+    fn step_after(mut self, after: Nanos, input: Input) -> Self {
         self.0.now = self.0.now + after;
         self.0.ghost.on_input(self.0.now, self.0.now, N0, &input);
         self
     }
 
-    fn waits(self, millis: u64) -> Self {
-        self.steps(Nanos::millis(millis), Input::Wake)
+    fn advance_millis(self, millis: u64) -> Self {
+        self.step_after(Nanos::millis(millis), Input::Wake)
     }
 
-    fn gets(self, message: PeerMessage) -> Self {
-        self.steps(Nanos(1), Input::Peer { from: N1, message })
+    fn receives(self, message: PeerMessage) -> Self {
+        self.step_after(Nanos(1), Input::Peer { from: N1, message })
     }
 
     /// Reports an output. Asserts first that no rule is broken yet, because only the last output of a run may break
     /// one.
     #[track_caller]
     fn outputs(mut self, output: Output) -> Self {
-        self.passes();
+        self.assert_ok();
         self.0.ghost.on_outputs(self.0.now, N0, &[output]);
         self
     }
@@ -75,12 +77,12 @@ impl Run {
         self.emits(NodeEvent::Promised { view })
     }
 
-    fn opens(self) -> Self {
-        self.emits(NodeEvent::WindowOpened { view: OWN, commit_index: Index::ZERO })
+    fn opens_window(self) -> Self {
+        self.emits(NodeEvent::WindowOpened { view: OWN_VIEW, commit_index: Index::ZERO })
     }
 
     fn steps_down(self, reason: StepDown) -> Self {
-        self.emits(NodeEvent::SteppedDown { view: OWN, why: reason })
+        self.emits(NodeEvent::SteppedDown { view: OWN_VIEW, reason })
     }
 
     fn commits(self, index: u64) -> Self {
@@ -88,23 +90,23 @@ impl Run {
     }
 
     fn learns(self, index: u64, source: Learned) -> Self {
-        self.emits(NodeEvent::Committed { index: Index(index), digest: digest(1), how: source })
+        self.emits(NodeEvent::Committed { index: Index(index), digest: digest(1), learned: source })
     }
 
-    fn gets_request(self, body: Body) -> Self {
-        self.steps(Nanos(1), Input::Client { connection: ConnectionId(0), request: ClientRequest::new(1, body) })
+    fn receives_request(self, body: Body) -> Self {
+        self.step_after(Nanos(1), Input::Client { connection: ConnectionId(0), request: ClientRequest::new(1, body) })
     }
 
     fn replies(self, response: ClientResponse) -> Self {
         self.outputs(Output::Reply { connection: ConnectionId(0), response })
     }
 
-    fn passes(&self) {
+    fn assert_ok(&self) {
         self.0.assert_ok();
     }
 
     #[track_caller]
-    fn fails(&self, text: &str) {
+    fn assert_violation(&self, text: &str) {
         let violation = self.0.ghost.violation();
         assert!(violation.is_some_and(|violation| violation.text.contains(text)), "{violation:?}");
     }
@@ -114,29 +116,35 @@ fn heartbeat(view: View, number: u64) -> PeerMessage {
     PeerMessage::Heartbeat { view, number, commit_index: Index::ZERO, prefix: Default::default() }
 }
 
-fn vote(view: View, missing_leader: bool) -> PeerMessage {
-    PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead: false, promised: OLD }
+fn pre_vote_reply(view: View, missing_leader: bool) -> PeerMessage {
+    PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead: false, promised: OLD_VIEW }
 }
 
 /// A part of a promise that ends at 10.
-fn chunk(from: u64, to: u64) -> PeerMessage {
-    PeerMessage::Promise(Box::new(Promise { from: Index(from), to: Index(to), ..promise(OWN, Vec::new()) }))
+fn promise_chunk(from: u64, to: u64) -> PeerMessage {
+    PeerMessage::Promise(Box::new(Promise { from: Index(from), to: Index(to), ..promise(OWN_VIEW, Vec::new()) }))
 }
 
 fn repair_reply(incarnation: u64, view: View) -> PeerMessage {
     let leading = Some(Box::new((view, Index::ZERO)));
-    PeerMessage::Entries { nonce: (Incarnation(incarnation), 1), leading, entries: Vec::new() }
+    PeerMessage::Entries { nonce: (Incarnation(incarnation), 1), leader_state: leading, entries: Vec::new() }
 }
 
 #[test]
 fn a_candidacy_needs_a_pre_vote_a_handover_or_followers() {
-    let after = |message| Run::follower().emits(NodeEvent::PreVoteStarted { view: OWN }).gets(message).promises(OWN);
-    after(vote(OWN, true)).passes();
-    for message in [vote(OWN, false), vote(view(1, N0), true), PeerMessage::Transfer { view: view(0, N1) }] {
-        after(message).fails("without a won pre-vote");
+    let after = |message| {
+        Run::follower().emits(NodeEvent::PreVoteStarted { view: OWN_VIEW }).receives(message).promises(OWN_VIEW)
+    };
+    after(pre_vote_reply(OWN_VIEW, true)).assert_ok();
+    for message in [
+        pre_vote_reply(OWN_VIEW, false),
+        pre_vote_reply(view(1, N0), true),
+        PeerMessage::Transfer { view: view(0, N1) },
+    ] {
+        after(message).assert_violation("without a won pre-vote");
     }
-    Run::leader().gets(heartbeat_ack(OWN, 1)).steps_down(StepDown::Renewed).promises(view(3, N0)).passes();
-    Run::leader().steps_down(StepDown::Renewed).fails("have followed it");
+    Run::leader().receives(heartbeat_ack(OWN_VIEW, 1)).steps_down(StepDown::Renewed).promises(view(3, N0)).assert_ok();
+    Run::leader().steps_down(StepDown::Renewed).assert_violation("have followed it");
 }
 
 #[test]
@@ -149,73 +157,75 @@ fn a_candidate_has_its_state_and_all_earlier_epochs() {
         let view = View::first_of(Epoch(1));
         run.promises(view).emits(NodeEvent::Candidate { view })
     };
-    campaigns(Run::follower().commits(2).commits(1)).passes();
-    campaigns(Run::follower().commits(2)).fails("its epoch begins at 3");
+    campaigns(Run::follower().commits(2).commits(1)).assert_ok();
+    campaigns(Run::follower().commits(2)).assert_violation("its epoch begins at 3");
 
     let mut test = Fixture::new(QuorumSpec::Majority);
     test.emit_event(N0, NodeEvent::SnapshotLost { index: Index(1) });
-    test.emit_event(N0, NodeEvent::Candidate { view: OWN });
+    test.emit_event(N0, NodeEvent::Candidate { view: OWN_VIEW });
     test.assert_violation(Oracle::Leadership, "has lost its state");
 }
 
 #[test]
 fn a_leader_has_received_whole_promises() {
-    let leads = |run: Run| run.emits(NodeEvent::Leading { view: OWN, recovered: Index::ZERO });
-    leads(Run::candidate().gets(chunk(1, 5)).gets(chunk(5, 10))).passes();
-    leads(Run::candidate().gets(chunk(1, 5))).fails("whole promises");
-    leads(Run::candidate().gets(chunk(5, 10))).fails("whole promises");
+    let leads = |run: Run| run.emits(NodeEvent::Leading { view: OWN_VIEW, recovered: Index::ZERO });
+    leads(Run::candidate().receives(promise_chunk(1, 5)).receives(promise_chunk(5, 10))).assert_ok();
+    leads(Run::candidate().receives(promise_chunk(1, 5))).assert_violation("whole promises");
+    leads(Run::candidate().receives(promise_chunk(5, 10))).assert_violation("whole promises");
 }
 
 #[test]
 fn a_leader_serves_from_its_recovery_until_it_steps_down() {
-    Run::elected(1).commits(1).opens().passes();
-    Run::elected(1).opens().fails("recovered range");
-    for run in [|| Run::elected(1), || Run::leader().steps_down(StepDown::NoQuorum), || Run::leader().promises(NEXT)] {
-        run().emits(NodeEvent::ReadQueued { index: Index(1) }).fails("open window");
-        run().emits(NodeEvent::LeaseRead { index: Index(1) }).fails("open window");
-        run().sends(read_index(1)).fails("open window");
-        run().sends(repair_reply(1, OWN)).fails("open window");
+    Run::elected(1).commits(1).opens_window().assert_ok();
+    Run::elected(1).opens_window().assert_violation("recovered range");
+    for run in
+        [|| Run::elected(1), || Run::leader().steps_down(StepDown::NoQuorum), || Run::leader().promises(NEXT_VIEW)]
+    {
+        run().emits(NodeEvent::ReadQueued { index: Index(1) }).assert_violation("open window");
+        run().emits(NodeEvent::LeaseRead { index: Index(1) }).assert_violation("open window");
+        run().sends(read_index(1)).assert_violation("open window");
+        run().sends(repair_reply(1, OWN_VIEW)).assert_violation("open window");
     }
-    let proposal = || NodeEvent::Proposed { view: OWN, index: Index(3), digest: digest(1), recovered: false };
-    Run::leader().commits(1).emits(proposal()).promises(NEXT).emits(proposal()).fails("does not lead");
-    Run::leader().emits(proposal()).fails("its window ends at 2");
-    Run::leader().emits(NodeEvent::Installed { index: Index(1), state_hash: 0 }).fails("while it leads");
+    let proposal = || NodeEvent::Proposed { view: OWN_VIEW, index: Index(3), digest: digest(1), recovered: false };
+    Run::leader().commits(1).emits(proposal()).promises(NEXT_VIEW).emits(proposal()).assert_violation("does not lead");
+    Run::leader().emits(proposal()).assert_violation("its window ends at 2");
+    Run::leader().emits(NodeEvent::Installed { index: Index(1), state_hash: 0 }).assert_violation("while it leads");
 }
 
 #[test]
 fn a_member_supports_no_other_leader_for_a_lease_duration_after_a_grant_or_a_start() {
-    let granted = || Run::follower().gets(heartbeat(OLD, 1)).sends(heartbeat_ack(OLD, 1));
+    let granted = || Run::follower().receives(heartbeat(OLD_VIEW, 1)).sends(heartbeat_ack(OLD_VIEW, 1));
     for (run, cause) in [(granted as fn() -> Run, "after a grant"), (|| Run::started(Index::ZERO), "after its start")] {
-        run().waits(100).promises(NEXT).passes();
-        run().gets(heartbeat(NEXT, 1)).promises(NEXT).passes();
-        run().waits(99).promises(NEXT).fails(cause);
-        run().sends(vote(NEXT, true)).fails(cause);
-        run().emits(NodeEvent::PreVoteStarted { view: OWN }).fails(cause);
-        run().gets(PeerMessage::Released { view: view(0, N1) }).promises(NEXT).fails(cause);
+        run().advance_millis(100).promises(NEXT_VIEW).assert_ok();
+        run().receives(heartbeat(NEXT_VIEW, 1)).promises(NEXT_VIEW).assert_ok();
+        run().advance_millis(99).promises(NEXT_VIEW).assert_violation(cause);
+        run().sends(pre_vote_reply(NEXT_VIEW, true)).assert_violation(cause);
+        run().emits(NodeEvent::PreVoteStarted { view: OWN_VIEW }).assert_violation(cause);
+        run().receives(PeerMessage::Released { view: view(0, N1) }).promises(NEXT_VIEW).assert_violation(cause);
     }
-    granted().promises(view(2, N1)).gets(PeerMessage::Released { view: OLD }).promises(NEXT).passes();
+    granted().promises(view(2, N1)).receives(PeerMessage::Released { view: OLD_VIEW }).promises(NEXT_VIEW).assert_ok();
 }
 
 #[test]
 fn a_lease_is_timed_from_the_sending_of_an_acknowledged_round() {
     let reads = |ack, millis| {
-        let run = Run::leader().waits(50).sends(heartbeat(OWN, 2)).gets(ack);
-        run.waits(millis).emits(NodeEvent::LeaseRead { index: Index::ZERO })
+        let run = Run::leader().advance_millis(50).sends(heartbeat(OWN_VIEW, 2)).receives(ack);
+        run.advance_millis(millis).emits(NodeEvent::LeaseRead { index: Index::ZERO })
     };
-    reads(heartbeat_ack(OWN, 1), 31).passes();
-    reads(heartbeat_ack(OWN, 1), 32).fails("recent heartbeat");
-    reads(heartbeat_ack(view(1, N0), 2), 1).fails("recent heartbeat");
+    reads(heartbeat_ack(OWN_VIEW, 1), 31).assert_ok();
+    reads(heartbeat_ack(OWN_VIEW, 1), 32).assert_violation("recent heartbeat");
+    reads(heartbeat_ack(view(1, N0), 2), 1).assert_violation("recent heartbeat");
 }
 
 #[test]
 fn a_read_index_needs_a_round_after_the_request() {
     let replies = |promised, round| {
-        let run = Run::leader().gets(read_index_request(promised)).sends(heartbeat(OWN, 2));
-        run.waits(100).gets(heartbeat_ack(OWN, round)).sends(read_index(0))
+        let run = Run::leader().receives(read_index_request(promised)).sends(heartbeat(OWN_VIEW, 2));
+        run.advance_millis(100).receives(heartbeat_ack(OWN_VIEW, round)).sends(read_index(0))
     };
-    replies(OLD, 2).passes();
-    replies(OWN, 1).passes();
-    replies(OLD, 1).fails("no quorum has confirmed");
+    replies(OLD_VIEW, 2).assert_ok();
+    replies(OWN_VIEW, 1).assert_ok();
+    replies(OLD_VIEW, 1).assert_violation("no quorum has confirmed");
 }
 
 #[test]
@@ -242,27 +252,35 @@ fn a_leader_steps_down_then_hands_over_and_then_hears_its_successor() {
     let request = || Input::Client { connection, request: ClientRequest::new(1, Admin::Transfer { to: None }) };
     let done = || Output::Reply { connection, response: ClientResponse::Done { tag: 1 } };
     let handed_over = || {
-        let run = Run::leader().steps(Nanos(1), request()).steps_down(StepDown::Transferred);
-        run.sends(PeerMessage::Transfer { view: OWN })
+        let run = Run::leader().step_after(Nanos(1), request()).steps_down(StepDown::Transferred);
+        run.sends(PeerMessage::Transfer { view: OWN_VIEW })
     };
-    handed_over().gets(heartbeat(NEXT, 1)).outputs(done()).passes();
-    handed_over().promises(NEXT).outputs(done()).fails("heard of no leader");
-    handed_over().sends(heartbeat(OWN, 2)).fails("does not lead");
-    Run::leader().sends(PeerMessage::Released { view: OWN }).fails("before it has stepped down");
+    handed_over().receives(heartbeat(NEXT_VIEW, 1)).outputs(done()).assert_ok();
+    handed_over().promises(NEXT_VIEW).outputs(done()).assert_violation("heard of no leader");
+    handed_over().sends(heartbeat(OWN_VIEW, 2)).assert_violation("does not lead");
+    Run::leader().sends(PeerMessage::Released { view: OWN_VIEW }).assert_violation("before it has stepped down");
 }
 
 #[test]
 fn a_repair_ends_at_the_bound_of_the_loss_or_a_window_above_a_fresh_response() {
-    let after_reply = |reply| Run::started(Index::MAX).gets(reply).commits(1);
-    after_reply(repair_reply(1, OLD)).commits(2).emits(NodeEvent::Whole).sends(chunk(1, 10)).passes();
-    after_reply(repair_reply(1, OLD)).emits(NodeEvent::Whole).fails("must commit up to 2");
-    for stale in [repair_reply(0, OLD), repair_reply(1, view(0, N1))] {
-        after_reply(stale).commits(2).emits(NodeEvent::Whole).fails("before a current leader");
+    let after_reply = |reply| Run::started(Index::MAX).receives(reply).commits(1);
+    after_reply(repair_reply(1, OLD_VIEW))
+        .commits(2)
+        .emits(NodeEvent::LogRepaired)
+        .sends(promise_chunk(1, 10))
+        .assert_ok();
+    after_reply(repair_reply(1, OLD_VIEW)).emits(NodeEvent::LogRepaired).assert_violation("must commit up to 2");
+    for stale in [repair_reply(0, OLD_VIEW), repair_reply(1, view(0, N1))] {
+        after_reply(stale).commits(2).emits(NodeEvent::LogRepaired).assert_violation("before a current leader");
     }
-    Run::started(Index(1)).commits(1).emits(NodeEvent::Whole).passes();
-    Run::started(Index(1)).emits(NodeEvent::Whole).fails("must commit up to 1");
-    Run::started(Index(1)).sends(chunk(1, 10)).fails("admits a loss up to 0");
-    Run::leader().sends(repair_reply(1, OWN)).commits(1).sends(repair_reply(1, OWN)).fails("has committed up to 1");
+    Run::started(Index(1)).commits(1).emits(NodeEvent::LogRepaired).assert_ok();
+    Run::started(Index(1)).emits(NodeEvent::LogRepaired).assert_violation("must commit up to 1");
+    Run::started(Index(1)).sends(promise_chunk(1, 10)).assert_violation("admits a loss up to 0");
+    Run::leader()
+        .sends(repair_reply(1, OWN_VIEW))
+        .commits(1)
+        .sends(repair_reply(1, OWN_VIEW))
+        .assert_violation("has committed up to 1");
 }
 
 #[test]
@@ -271,54 +289,59 @@ fn a_batch_is_chosen_by_the_acceptances_of_one_view() {
     let digest = digest(1);
     let incarnation = Incarnation(1);
     let counts = |view| {
-        let run = Run::leader().emits(NodeEvent::Accepted { view: OWN, index, digest });
-        run.gets(PeerMessage::Accepted { view, index, digest, incarnation }).emits(NodeEvent::Chosen {
-            view: OWN,
+        let run = Run::leader().emits(NodeEvent::Accepted { view: OWN_VIEW, index, digest });
+        run.receives(PeerMessage::Accepted { view, index, digest, incarnation }).emits(NodeEvent::Chosen {
+            view: OWN_VIEW,
             index,
             digest,
         })
     };
-    counts(OWN).learns(1, Learned::Counted).passes();
-    counts(OLD).fails("acceptances only from");
-    Run::leader().learns(1, Learned::Counted).fails("nothing shows");
+    counts(OWN_VIEW).learns(1, Learned::Counted).assert_ok();
+    counts(OLD_VIEW).assert_violation("acceptances only from");
+    Run::leader().learns(1, Learned::Counted).assert_violation("nothing shows");
 }
 
 #[test]
 fn a_commit_index_covers_only_the_proposals_of_its_view() {
     let learns = |view, commit_index| {
         let accept = PeerMessage::Accept {
-            view: OLD,
+            view: OLD_VIEW,
             index: Index(1),
             batch: batch(1),
             commit_index: Index(0),
             coordinator: N1,
         };
         let heartbeat = PeerMessage::Heartbeat { view, number: 1, commit_index, prefix: Default::default() };
-        Run::follower().gets(accept).gets(heartbeat).learns(1, Learned::CommitIndex)
+        Run::follower().receives(accept).receives(heartbeat).learns(1, Learned::CommitIndex)
     };
-    learns(OLD, Index(1)).passes();
-    learns(OLD, Index(0)).fails("nothing shows");
-    learns(NEXT, Index(1)).fails("nothing shows");
+    learns(OLD_VIEW, Index(1)).assert_ok();
+    learns(OLD_VIEW, Index(0)).assert_violation("nothing shows");
+    learns(NEXT_VIEW, Index(1)).assert_violation("nothing shows");
 }
 
 #[test]
 fn a_follower_reads_once_it_has_executed_the_response_to_a_later_request() {
     let nonce = (Incarnation(1), 1);
     let prefix = Default::default();
-    let high_water =
-        |high| PeerMessage::HighWater { nonce, high: Index(high), commit_index: Index(0), view: OLD, prefix };
+    let high_water = |high| PeerMessage::HighWater {
+        nonce,
+        highest_index: Index(high),
+        commit_index: Index(0),
+        view: OLD_VIEW,
+        prefix,
+    };
     let read = || Body::Read { mode: ReadMode::Leader, payload: "".into() };
     let reply = || ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
     let rounds = [
-        (read_index_request(OLD), [0, 1].map(read_index)),
+        (read_index_request(OLD_VIEW), [0, 1].map(read_index)),
         (PeerMessage::HighWaterAsk { nonce, prefix }, [0, 1].map(high_water)),
     ];
     for (request, [reached, ahead]) in rounds {
-        let requested = || Run::follower().gets_request(read()).sends(request.clone());
-        requested().gets(reached.clone()).replies(reply()).passes();
-        requested().gets(ahead).replies(reply()).fails("no round since");
-        let late = Run::follower().sends(request.clone()).gets_request(read()).sends(request.clone());
-        late.gets(reached).replies(reply()).fails("no round since");
+        let requested = || Run::follower().receives_request(read()).sends(request.clone());
+        requested().receives(reached.clone()).replies(reply()).assert_ok();
+        requested().receives(ahead).replies(reply()).assert_violation("no round since");
+        let late = Run::follower().sends(request.clone()).receives_request(read()).sends(request.clone());
+        late.receives(reached).replies(reply()).assert_violation("no round since");
     }
 }
 
@@ -334,16 +357,16 @@ fn a_forwarded_write_is_queued_once_and_is_not_done_only_if_the_leader_says_so()
         let forward_options = Box::new(ForwardOptions { view, is_urgent: false, timeouts: vec![1] });
         PeerMessage::Forward { nonce, batch: batch.finish(Timestamp::without_leader(Time::ZERO)), forward_options }
     };
-    let queues = |run: Run, view| run.gets(forward(view)).emits(NodeEvent::ForwardQueued { from: N1, commands: 1 });
-    queues(queues(Run::leader(), OWN), OWN).fails("twice");
-    queues(Run::leader(), OLD).fails("does not lead");
+    let queues = |run: Run, view| run.receives(forward(view)).emits(NodeEvent::ForwardQueued { from: N1, commands: 1 });
+    queues(queues(Run::leader(), OWN_VIEW), OWN_VIEW).assert_violation("twice");
+    queues(Run::leader(), OLD_VIEW).assert_violation("does not lead");
 
     let write = || Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload: "w".into() };
-    let sent = || Run::follower().gets_request(write()).sends(forward(OLD));
+    let sent = || Run::follower().receives_request(write()).sends(forward(OLD_VIEW));
     let rejection =
         || ClientResponse::Rejected { request: RequestKey::Write(session, sequence), rejection: Rejection::OVERLOADED };
     let outcome = ForwardOutcome::Overloaded { first: 0, count: 1, retry_after: Nanos::ZERO };
-    sent().gets(PeerMessage::Forwarded { nonce, outcome }).replies(rejection()).passes();
-    sent().replies(rejection()).fails("not done");
-    sent().sends(forward(OLD)).fails("forwards a write twice");
+    sent().receives(PeerMessage::Forwarded { nonce, outcome }).replies(rejection()).assert_ok();
+    sent().replies(rejection()).assert_violation("not done");
+    sent().sends(forward(OLD_VIEW)).assert_violation("forwards a write twice");
 }

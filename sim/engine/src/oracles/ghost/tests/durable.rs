@@ -69,21 +69,21 @@ fn detects_message_sent_before_incarnation_is_durable() {
         let nonce = DataDirectoryId(1);
         let incarnation = Incarnation(2);
         let hello = Hello {
-            levels: (1, 1),
+            feature_levels: (1, 1),
             node: N1,
-            nonce,
+            directory_id: nonce,
             incarnation,
             bootstrapped: None,
-            complete: false,
-            genesis: 0,
-            answer: true,
+            is_bootstrap_complete: false,
+            genesis_hash: 0,
+            wants_reply: true,
             capacity: None,
             lineage: Default::default(),
-            recovered: iosdb_core::RecoveredVotes::NONE,
+            recovered_votes: iosdb_core::RecoveredVotes::NONE,
             prefix: Default::default(),
             has_syncs: true,
             addresses: None,
-            program: None,
+            binary: None,
         };
         test.sends(N1, PeerMessage::Hello(Box::new(hello)));
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "sends as incarnation 2") }
@@ -112,13 +112,13 @@ fn detects_new_acceptance_in_a_view_lower_than_a_sent_promise() {
         test.proposes(old, 1, 1);
         let acceptances = vec![entry(1, Some((old, 1)))];
         if valid {
-            test.stores(N1, old, 1, 1);
+            test.stores_acceptance(N1, old, 1, 1);
         }
         test.emit_event(N1, NodeEvent::Promised { view: new });
         test.stores_identity(N1, new, 1);
         test.promises(N1, new, if valid { acceptances } else { Vec::new() });
         // Rewriting the tail of the log after a restart is not a new acceptance.
-        test.stores(N1, old, 1, 1);
+        test.stores_acceptance(N1, old, 1, 1);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Acceptance, "after it has promised 2.n2") }
     }
 }
@@ -132,7 +132,7 @@ fn detects_acceptance_used_before_it_is_durable() {
             test.proposes(view, 1, 1);
             let node = if on_leader { N0 } else { N1 };
             if valid {
-                test.stores(node, view, 1, 1);
+                test.stores_acceptance(node, view, 1, 1);
             }
             if on_leader {
                 test.emit_event(N0, NodeEvent::Accepted { view, index: Index(1), digest: digest(1) });
@@ -151,9 +151,9 @@ fn acceptance_from_another_view_counts_only_if_the_batch_is_chosen() {
         let old = view(1, N0);
         let new = view(2, N2);
         test.proposes(old, 1, 1);
-        test.stores(N1, old, 1, 1);
+        test.stores_acceptance(N1, old, 1, 1);
         if valid {
-            test.stores(N0, old, 1, 1);
+            test.stores_acceptance(N0, old, 1, 1);
         }
         test.stores_identity(N1, new, 1);
         test.acknowledges(N1, new, 1, 1);
@@ -195,7 +195,7 @@ fn detects_promise_that_omits_an_acceptance() {
     for (entries, loss, valid) in cases {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.proposes(old, 1, 1);
-        test.stores(N1, old, 1, 1);
+        test.stores_acceptance(N1, old, 1, 1);
         test.stores_identity(N1, new, 1);
         test.sends(
             N1,
@@ -214,7 +214,7 @@ fn a_promise_need_not_report_acceptances_in_the_promised_view() {
     for (view, valid) in [(view(2, N2), true), (view(2, N0), false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.elect(N2, N1, 2, Vec::new());
-        test.stores(N1, view, 1, 1);
+        test.stores_acceptance(N1, view, 1, 1);
         test.promises(N1, View { round: 2, node: N2 }, Vec::new());
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Acceptance, "") }
     }
@@ -230,11 +230,11 @@ fn a_promise_need_not_report_commits_recorded_after_it_was_made() {
         let new = view(2, N1);
         let record = Fact::Committed { index: Index(1), digest: digest(1) };
         if recorded_before {
-            test.durable(N2, record.clone());
+            test.makes_durable(N2, record.clone());
         }
         test.emit_event(N2, NodeEvent::Promised { view: new });
         if !recorded_before {
-            test.durable(N2, record);
+            test.makes_durable(N2, record);
         }
         test.stores_identity(N2, new, 1);
         test.promises(N2, new, Vec::new());
@@ -254,11 +254,11 @@ fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
         let second_view = view(3, N1);
         let record = Fact::Committed { index: Index(1), digest: digest(1) };
         if !recorded_between {
-            test.durable(N2, record.clone());
+            test.makes_durable(N2, record.clone());
         }
         test.emit_event(N2, NodeEvent::Promised { view: first_view });
         if recorded_between {
-            test.durable(N2, record);
+            test.makes_durable(N2, record);
         }
         test.emit_event(N2, NodeEvent::Promised { view: second_view });
         test.stores_identity(N2, first_view, 1);
@@ -296,13 +296,13 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
         test.ghost.on_restart(test.now, N1, &recovered);
     };
     let mut valid = set_up();
-    valid.durable(N1, snapshot(77));
+    valid.makes_durable(N1, snapshot(77));
     restart(&mut valid);
     valid.assert_ok();
 
-    valid.durable(N2, Fact::Snapshot(SnapshotMeta { block: 128, checksum: 6, ..meta }));
+    valid.makes_durable(N2, Fact::Snapshot(SnapshotMeta { block: 128, checksum: 6, ..meta }));
     valid.assert_ok();
-    valid.durable(N0, Fact::Snapshot(SnapshotMeta { checksum: 6, ..meta }));
+    valid.makes_durable(N0, Fact::Snapshot(SnapshotMeta { checksum: 6, ..meta }));
     valid.assert_violation(Oracle::Application, "n0 has a snapshot of 1 that differs from another");
 
     let mut missing = set_up();
@@ -310,7 +310,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     missing.assert_violation(Oracle::Durability, "n1 recovers a log compacted up to 1");
 
     let mut wrong = set_up();
-    wrong.durable(N1, snapshot(78));
+    wrong.makes_durable(N1, snapshot(78));
     wrong.assert_violation(Oracle::Application, "n1 has a snapshot of state");
 
     let installed = NodeEvent::Installed { index: Index(1), state_hash: 77 };
@@ -319,7 +319,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     early.assert_violation(Oracle::Durability, "n1 installs a log compacted up to 1");
 
     let mut regressed = set_up();
-    regressed.durable(N0, snapshot(77));
+    regressed.makes_durable(N0, snapshot(77));
     regressed.emit_event(N0, installed);
     regressed.assert_violation(Oracle::Application, "n0 goes from 1 back to a snapshot of 1");
 }
@@ -346,7 +346,7 @@ fn restart_must_recover_durable_records() {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
         if committed {
-            test.durable(N1, Fact::Committed { index: Index(1), digest: digest(1) });
+            test.makes_durable(N1, Fact::Committed { index: Index(1), digest: digest(1) });
         }
         let identity = identity(N1, old, 1);
         let recovered = recovered_state(identity, Index::ZERO, entries);
@@ -360,7 +360,7 @@ fn with_incomplete_log() -> Fixture {
     let mut test = Fixture::with_leader(N0, N1, 1);
     test.chooses(1, 1);
     test.proposes(view(1, N0), 2, 2);
-    test.stores(N1, view(1, N0), 2, 2);
+    test.stores_acceptance(N1, view(1, N0), 2, 2);
     let incarnation = Incarnation(2);
     let promised = view(1, N0);
     test.emit_event(N1, NodeEvent::Opened { incarnation, promised, unknown: 0, loss: true });
@@ -374,7 +374,7 @@ fn with_incomplete_log() -> Fixture {
 fn member_with_incomplete_log_must_say_so_in_promises_and_must_not_join_quorum_reads() {
     let high_water = || PeerMessage::HighWater {
         nonce: (Incarnation(1), 1),
-        high: Index(9),
+        highest_index: Index(9),
         commit_index: Index::ZERO,
         view: view(1, N0),
         prefix: Default::default(),
@@ -398,9 +398,9 @@ fn incomplete_log_counts_as_repaired_only_if_every_batch_that_the_member_accepte
     for is_chosen in [true, false] {
         let mut test = with_incomplete_log();
         if is_chosen {
-            test.stores(N0, view(1, N0), 2, 2);
+            test.stores_acceptance(N0, view(1, N0), 2, 2);
         }
-        test.emit_event(N1, NodeEvent::Whole);
+        test.emit_event(N1, NodeEvent::LogRepaired);
         if is_chosen { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "considers its log complete") }
     }
 }
@@ -447,7 +447,7 @@ fn detects_member_that_offers_to_lead_without_a_vote_or_without_its_state() {
     for starts_election in [false, true] {
         let mut test = Fixture::new(QuorumSpec::Majority);
         let bootstrapped = Some((iosdb_core::ClusterId(1), Vec::new()));
-        test.durable(N1, Fact::Identity(Identity { bootstrapped, ..identity(N1, view, 1) }));
+        test.makes_durable(N1, Fact::Identity(Identity { bootstrapped, ..identity(N1, view, 1) }));
         test.emit_event(N1, NodeEvent::PreVoteStarted { view });
         test.emit_event(N1, NodeEvent::SnapshotLost { index: Index(1) });
         test.sends(N1, ack(Some(Index::ZERO)));

@@ -26,7 +26,7 @@ fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, Configuratio
     let digest = Batch::change(&change).digest();
     test.emit_event(N0, NodeEvent::Proposed { view, index, digest, recovered: false });
     for node in [N0, N1] {
-        test.durable(node, Fact::Accepted { view, index, digest });
+        test.makes_durable(node, Fact::Accepted { view, index, digest });
     }
     test.chooses(2, 2);
     test.assert_ok();
@@ -48,29 +48,29 @@ fn member_leaves_only_after_removal_takes_effect() {
 }
 
 /// Makes it durable that `node` has entered epoch 1 with the configuration `spec`.
-fn enters(test: &mut Fixture, node: NodeId, spec: ConfigurationSpec) {
-    let entered = Some(Box::new(EnteredEpoch { first: Index(3), draft: spec, disks: disks(), is_removed: false }));
+fn enters_epoch(test: &mut Fixture, node: NodeId, spec: ConfigurationSpec) {
+    let entered = Some(Box::new(EnteredEpoch { first: Index(3), spec, disks: disks(), is_removed: false }));
     let promised = View::first_of(Epoch(1));
-    test.durable(node, Fact::Identity(Identity { entered, ..identity(node, promised, 1) }));
+    test.makes_durable(node, Fact::Identity(Identity { entered, ..identity(node, promised, 1) }));
 }
 
 #[test]
 fn entering_an_epoch_requires_all_earlier_entries() {
     let (mut test, spec) = after_change();
-    test.durable(N0, Fact::CommitIndex { index: Index(2) });
-    enters(&mut test, N0, spec.clone());
+    test.makes_durable(N0, Fact::CommitIndex { index: Index(2) });
+    enters_epoch(&mut test, N0, spec.clone());
     test.assert_ok();
-    enters(&mut test, N1, spec);
+    enters_epoch(&mut test, N1, spec);
     test.assert_violation(Oracle::Epoch, "has recorded only 0 as committed");
 
     let (mut test, spec) = after_change();
-    test.durable(N2, Fact::CommitIndex { index: Index(2) });
-    enters(&mut test, N2, spec);
+    test.makes_durable(N2, Fact::CommitIndex { index: Index(2) });
+    enters_epoch(&mut test, N2, spec);
     test.assert_violation(Oracle::Epoch, "n2 enters epoch 1 at 3, but lacks entry 1");
 
     let (mut test, spec) = after_change();
-    test.durable(N0, Fact::CommitIndex { index: Index(2) });
-    enters(&mut test, N0, ConfigurationSpec { window: 7, ..spec });
+    test.makes_durable(N0, Fact::CommitIndex { index: Index(2) });
+    enters_epoch(&mut test, N0, ConfigurationSpec { window: 7, ..spec });
     test.assert_violation(Oracle::Epoch, "with the wrong configuration");
 }
 
@@ -84,7 +84,7 @@ fn detects_acceptance_outside_its_epoch() {
         (view_in(1), 3, "n0 accepts 3 in 1:1.n0, but has durably entered only epoch 0"),
     ] {
         let (mut test, _) = after_change();
-        test.stores(N0, view, index, 9);
+        test.stores_acceptance(N0, view, index, 9);
         test.assert_violation(Oracle::Epoch, text);
     }
 }
@@ -100,21 +100,21 @@ fn with_replaced_disk() -> Fixture {
     let bootstrapped = None;
     let complete = true;
     let hello = Hello {
-        levels,
+        feature_levels: levels,
         node: N2,
-        nonce,
+        directory_id: nonce,
         incarnation,
         bootstrapped,
-        complete,
-        genesis: 0,
-        answer: true,
+        is_bootstrap_complete: complete,
+        genesis_hash: 0,
+        wants_reply: true,
         capacity: None,
         lineage: Default::default(),
-        recovered: iosdb_core::RecoveredVotes::NONE,
+        recovered_votes: iosdb_core::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
-        program: None,
+        binary: None,
     };
     test.sends(N2, PeerMessage::Hello(Box::new(hello)));
     test.assert_ok();
@@ -145,7 +145,10 @@ fn a_disk_votes_only_in_an_epoch_that_lists_it() {
         let mut test = with_replaced_disk();
         let nonce = (Incarnation(1), 1);
         let high = Index::ZERO;
-        test.sends(N2, PeerMessage::HighWater { nonce, high, commit_index: high, view, prefix: Default::default() });
+        test.sends(
+            N2,
+            PeerMessage::HighWater { nonce, highest_index: high, commit_index: high, view, prefix: Default::default() },
+        );
         test.assert_violation(Oracle::Epoch, "n2 answers a quorum read, and has no vote");
     }
 }
@@ -154,7 +157,7 @@ fn a_disk_votes_only_in_an_epoch_that_lists_it() {
 fn replacement_disk_inherits_no_acceptances() {
     let mut test = Fixture::with_leader(N0, N2, 1);
     test.proposes(view(1, N0), 1, 1);
-    test.stores(N2, view(1, N0), 1, 1);
+    test.stores_acceptance(N2, view(1, N0), 1, 1);
     test.ghost.on_disk_replaced(N2);
     test.acknowledges(N2, view(1, N0), 1, 1);
     test.assert_violation(Oracle::Durability, "n2 acknowledges");
@@ -249,7 +252,7 @@ fn quorum_read_is_invalid_once_reader_holds_last_entry_of_epoch() {
             N0,
             PeerMessage::HighWater {
                 nonce,
-                high: Index(2),
+                highest_index: Index(2),
                 commit_index,
                 view: view(1, N0),
                 prefix: Default::default(),

@@ -101,12 +101,12 @@ impl Fixture {
         self.ghost.on_send(self.now, node, others, &message);
     }
 
-    fn durable(&mut self, node: NodeId, fact: Fact) {
+    fn makes_durable(&mut self, node: NodeId, fact: Fact) {
         self.ghost.on_durable(self.now, node, &fact);
     }
 
     fn stores_identity(&mut self, node: NodeId, promised: View, incarnation: u64) {
-        self.durable(node, Fact::Identity(identity(node, promised, incarnation)));
+        self.makes_durable(node, Fact::Identity(identity(node, promised, incarnation)));
     }
 
     fn opens(&mut self, node: NodeId, promised: View, incarnation: u64) {
@@ -115,8 +115,8 @@ impl Fixture {
     }
 
     /// Reports that `node` has durably accepted the batch `number`.
-    fn stores(&mut self, node: NodeId, view: View, index: u64, number: u64) {
-        self.durable(node, Fact::Accepted { view, index: Index(index), digest: digest(number) });
+    fn stores_acceptance(&mut self, node: NodeId, view: View, index: u64, number: u64) {
+        self.makes_durable(node, Fact::Accepted { view, index: Index(index), digest: digest(number) });
     }
 
     fn proposes(&mut self, view: View, index: u64, number: u64) {
@@ -147,14 +147,14 @@ impl Fixture {
     fn chooses(&mut self, index: u64, number: u64) {
         let view = view(1, N0);
         self.proposes(view, index, number);
-        self.stores(N0, view, index, number);
-        self.stores(N1, view, index, number);
+        self.stores_acceptance(N0, view, index, number);
+        self.stores_acceptance(N1, view, index, number);
     }
 
     fn commits(&mut self, node: NodeId, index: u64, number: u64) {
         let index = Index(index);
         let digest = digest(number);
-        self.emit_event(node, NodeEvent::Committed { index, digest, how: Learned::Counted });
+        self.emit_event(node, NodeEvent::Committed { index, digest, learned: Learned::Counted });
     }
 
     /// Reports that `node` has executed the whole batch `number` at `index`.
@@ -192,11 +192,11 @@ impl Fixture {
 }
 
 fn identity(node: NodeId, promised: View, incarnation: u64) -> Identity {
-    let nonce = DataDirectoryId(u128::from(node.0));
+    let directory_id = DataDirectoryId(u128::from(node.0));
     let incarnation = Incarnation(incarnation);
     Identity {
         node,
-        nonce,
+        directory_id,
         incarnation,
         promised,
         genesis: 0,
@@ -285,13 +285,13 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     test.sends(N0, PeerMessage::Delegate { view, index: Index(2), batch: client_batch(2), commit_index: Index(1) });
     let nonce = (Incarnation(1), 1);
     let entries = vec![(Index(1), batch(number))];
-    test.sends(N0, PeerMessage::Entries { nonce, leading: Some(Box::new((view, Index(1)))), entries });
-    test.durable(N2, Fact::Committed { index: Index(1), digest: digest(number) });
-    test.durable(N2, Fact::CommitIndex { index: Index(1) });
+    test.sends(N0, PeerMessage::Entries { nonce, leader_state: Some(Box::new((view, Index(1)))), entries });
+    test.makes_durable(N2, Fact::Committed { index: Index(1), digest: digest(number) });
+    test.makes_durable(N2, Fact::CommitIndex { index: Index(1) });
     test.executes(N2, 1, 0, 1);
     test.applies(N2, 1, number, Nanos::millis(1), 7);
     test.emit_event(N2, NodeEvent::Repeated { session: SESSION, sequence: Sequence(1) });
-    test.emit_event(N0, NodeEvent::SteppedDown { view, why: StepDown::Stopping });
+    test.emit_event(N0, NodeEvent::SteppedDown { view, reason: StepDown::Stopping });
     test.assert_ok();
     let executed = ExecutedRequest { index: Index(1), position: 0, session: SESSION, sequence: Sequence(1) };
     assert_eq!(test.ghost.execution_order(), [executed]);

@@ -3,11 +3,11 @@
 
 use super::*;
 
-const FIRST: View = View { round: 1, node: N0 };
-const SECOND: View = View { round: 2, node: N2 };
+const FIRST_VIEW: View = View { round: 1, node: N0 };
+const SECOND_VIEW: View = View { round: 2, node: N2 };
 
 impl Fixture {
-    /// A cluster in which n0 leads the view `FIRST`, and has proposed and accepted batch 1 at index 1.
+    /// A cluster in which n0 leads the view `FIRST_VIEW`, and has proposed and accepted batch 1 at index 1.
     fn with_model() -> Fixture {
         let mut test = Fixture::new(QuorumSpec::Majority);
         let configuration = Configuration::new(test.ghost.epochs().last_range().spec.clone()).unwrap();
@@ -15,9 +15,9 @@ impl Fixture {
         for node in [N0, N1, N2] {
             test.starts_empty(node, View::ZERO, false);
         }
-        test.wins(FIRST, Vec::new());
-        test.proposes(FIRST, 1, 1);
-        test.votes(N0, true);
+        test.wins_election(FIRST_VIEW, Vec::new());
+        test.proposes(FIRST_VIEW, 1, 1);
+        test.accepts_first_batch(N0, true);
         test.assert_ok();
         test
     }
@@ -28,7 +28,7 @@ impl Fixture {
     }
 
     /// The owner of `view` becomes leader, after a promise from n1 that reports `entries`.
-    fn wins(&mut self, view: View, entries: Vec<PromiseEntry>) {
+    fn wins_election(&mut self, view: View, entries: Vec<PromiseEntry>) {
         let recovered = Index(entries.len() as u64);
         self.emit_event(view.node, NodeEvent::Promised { view });
         self.stores_identity(view.node, view, 1);
@@ -39,12 +39,13 @@ impl Fixture {
         self.emit_event(view.node, NodeEvent::Leading { view, recovered });
     }
 
-    /// `node` accepts batch 1 at index 1 in the view `FIRST`. It stores the batch first only if `is_durable` is set.
-    fn votes(&mut self, node: NodeId, is_durable: bool) {
+    /// `node` accepts batch 1 at index 1 in the view `FIRST_VIEW`. It stores the batch first only if `is_durable` is
+    /// set.
+    fn accepts_first_batch(&mut self, node: NodeId, is_durable: bool) {
         if is_durable {
-            self.stores(node, FIRST, 1, 1);
+            self.stores_acceptance(node, FIRST_VIEW, 1, 1);
         }
-        self.emit_event(node, NodeEvent::Accepted { view: FIRST, index: Index(1), digest: digest(1) });
+        self.emit_event(node, NodeEvent::Accepted { view: FIRST_VIEW, index: Index(1), digest: digest(1) });
     }
 
     /// Asserts that `guard` is violated. With `None`, asserts that there is no violation.
@@ -57,8 +58,8 @@ impl Fixture {
 fn only_durable_acceptances_count() {
     for (is_durable, guard) in [(true, None), (false, Some("n0 breaks the guard count.quorum_accepted"))] {
         let mut test = Fixture::with_model();
-        test.votes(N1, is_durable);
-        test.emit_event(N0, NodeEvent::Chosen { view: FIRST, index: Index(1), digest: digest(1) });
+        test.accepts_first_batch(N1, is_durable);
+        test.emit_event(N0, NodeEvent::Chosen { view: FIRST_VIEW, index: Index(1), digest: digest(1) });
         test.commits(N0, 1, 1);
         test.assert_broken_guard(guard);
     }
@@ -66,7 +67,7 @@ fn only_durable_acceptances_count() {
 
 #[test]
 fn a_new_leader_must_learn_and_repropose_an_accepted_batch() {
-    let reported = || vec![entry(1, Some((FIRST, 1)))];
+    let reported = || vec![entry(1, Some((FIRST_VIEW, 1)))];
     for (entries, digest, guard) in [
         (reported(), digest(1), None),
         (reported(), digest(2), Some("pick.was_reported")),
@@ -74,9 +75,9 @@ fn a_new_leader_must_learn_and_repropose_an_accepted_batch() {
         (Vec::new(), digest(1), Some("report_end.no_record")),
     ] {
         let mut test = Fixture::with_model();
-        test.votes(N1, true);
-        test.wins(SECOND, entries);
-        test.emit_event(N2, NodeEvent::Proposed { view: SECOND, index: Index(1), digest, recovered: true });
+        test.accepts_first_batch(N1, true);
+        test.wins_election(SECOND_VIEW, entries);
+        test.emit_event(N2, NodeEvent::Proposed { view: SECOND_VIEW, index: Index(1), digest, recovered: true });
         test.assert_broken_guard(guard);
     }
 }
@@ -84,8 +85,8 @@ fn a_new_leader_must_learn_and_repropose_an_accepted_batch() {
 #[test]
 fn a_restarted_member_must_keep_its_promise_and_notice_lost_records() {
     for (promised, loss, guard) in [
-        (FIRST, true, None),
-        (FIRST, false, Some("lose_record.is_noticed")),
+        (FIRST_VIEW, true, None),
+        (FIRST_VIEW, false, Some("lose_record.is_noticed")),
         (View::ZERO, true, Some("promise.no_higher_promise")),
     ] {
         let mut test = Fixture::with_model();
@@ -104,7 +105,7 @@ fn a_read_needs_a_heartbeat_round_that_began_after_the_read_arrived() {
         if has_new_round {
             test.emit_event(N0, NodeEvent::ReadQueued { index: Index::ZERO });
         }
-        test.sends(N1, heartbeat_ack(FIRST, 2));
+        test.sends(N1, heartbeat_ack(FIRST_VIEW, 2));
         let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
         test.ghost.on_reply(test.now, N0, ConnectionId(0), &response);
         test.assert_broken_guard(guard);
@@ -115,14 +116,15 @@ fn a_read_needs_a_heartbeat_round_that_began_after_the_read_arrived() {
 fn a_lease_read_needs_a_grant_that_is_neither_expired_nor_released() {
     let read_after = |event: fn(&mut Fixture)| {
         let mut test = Fixture::with_model();
-        test.sends(N1, heartbeat_ack(FIRST, 1));
+        test.sends(N1, heartbeat_ack(FIRST_VIEW, 1));
         event(&mut test);
         test.emit_event(N0, NodeEvent::LeaseRead { index: Index::ZERO });
         test
     };
     read_after(|_| {}).assert_ok();
-    read_after(|test| test.wins(SECOND, Vec::new())).assert_broken_guard(Some("confirm_lease_read.quorum_granted"));
-    read_after(|test| test.sends(N0, PeerMessage::Transfer { view: FIRST }))
+    read_after(|test| test.wins_election(SECOND_VIEW, Vec::new()))
+        .assert_broken_guard(Some("confirm_lease_read.quorum_granted"));
+    read_after(|test| test.sends(N0, PeerMessage::Transfer { view: FIRST_VIEW }))
         .assert_broken_guard(Some("confirm_lease_read.still_leads"));
 }
 
@@ -130,7 +132,7 @@ fn a_lease_read_needs_a_grant_that_is_neither_expired_nor_released() {
 fn a_lease_read_waits_for_its_index() {
     for (index, guard) in [(0, None), (1, Some("answer_read.waited"))] {
         let mut test = Fixture::with_model();
-        test.sends(N1, heartbeat_ack(FIRST, 1));
+        test.sends(N1, heartbeat_ack(FIRST_VIEW, 1));
         let read = ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() });
         test.ghost.on_request(N0, ConnectionId(0), &read);
         test.emit_event(N0, NodeEvent::LeaseRead { index: Index(index) });
@@ -143,13 +145,13 @@ fn a_lease_read_waits_for_its_index() {
 #[test]
 fn a_read_index_is_confirmed_and_covers_what_is_chosen() {
     for (promised, index, guard) in [
-        (FIRST, 1, None),
-        (FIRST, 0, Some("note_read_index.next_not_counted")),
+        (FIRST_VIEW, 1, None),
+        (FIRST_VIEW, 0, Some("note_read_index.next_not_counted")),
         (View::ZERO, 1, Some("confirm_leader_read.quorum_acknowledged")),
     ] {
         let mut test = Fixture::with_model();
-        test.votes(N1, true);
-        test.emit_event(N0, NodeEvent::Chosen { view: FIRST, index: Index(1), digest: digest(1) });
+        test.accepts_first_batch(N1, true);
+        test.emit_event(N0, NodeEvent::Chosen { view: FIRST_VIEW, index: Index(1), digest: digest(1) });
         test.sends(N1, read_index_request(promised));
         test.sends(N0, read_index(index));
         test.assert_broken_guard(guard);
@@ -160,9 +162,9 @@ fn a_read_index_is_confirmed_and_covers_what_is_chosen() {
 fn an_unnoticed_rollback_ends_the_check_and_is_counted() {
     let mut test = Fixture::with_model();
     test.ghost.save_rollback_point(N1);
-    test.votes(N1, true);
+    test.accepts_first_batch(N1, true);
     test.ghost.resolve_rollback(N1, true);
-    test.starts_empty(N1, FIRST, false);
+    test.starts_empty(N1, FIRST_VIEW, false);
     test.assert_ok();
     assert_eq!(test.ghost.model_steps().outside, [("unchecked_events", 1), ("runs_ended_early", 1)].into());
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use iosdb_core::Revision;
 use iosdb_store::{
     Event as Change,
-    recipes::{End, Fence, Holding, Leader},
+    recipes::{EndReason, Fence, Leader, LockOwnership},
 };
 use std::collections::BTreeMap;
 
@@ -42,10 +42,10 @@ const SKEW_PPM_MAX: i32 = 500;
 #[rustfmt::skip]
 pub enum LockEvent<'a> {
     /// `holding.until` is in simulated time.
-    Held { client: u8, holding: &'a Holding },
+    Held { client: u8, holding: &'a LockOwnership },
     /// `is_rejected` means that the recipe's last request failed because of a denial, an alarm or a limit. Such a
     /// failure is allowed here, because the oracles `permissions` and `model` check it.
-    Ended { client: u8, end: &'a End, is_rejected: bool },
+    Ended { client: u8, end: &'a EndReason, is_rejected: bool },
     /// The client knows that it holds nothing, or has died.
     Dropped(u8),
     /// The store has acknowledged the revocation of the holder's lease.
@@ -59,7 +59,7 @@ pub enum LockEvent<'a> {
 #[derive(Debug)]
 pub struct LockLog {
     /// For each holder: its latest report that it holds the lock. Removed when the client stops holding or dies.
-    holders: BTreeMap<u8, Holding>,
+    holders: BTreeMap<u8, LockOwnership>,
     /// The fencing token of the latest holder.
     last_token: Revision,
     /// The fencing token that was last written to [`GUARDED_KEY`], the key that the lock protects.
@@ -95,7 +95,7 @@ impl Default for LockLog {
 }
 
 impl LockLog {
-    pub fn holding(&self, client_id: u8) -> Option<&Holding> {
+    pub fn holding(&self, client_id: u8) -> Option<&LockOwnership> {
         self.holders.get(&client_id)
     }
 
@@ -142,8 +142,8 @@ impl LockLog {
     pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
         match event.kind {
             // The plan may use the same keys for something else.
-            Kind::Changed(change) if event.scenario.planned_keys().any(|key| key == change.pair.key) => Ok(()),
-            Kind::Changed(change) => self.check_change(event, change),
+            Kind::StoreChanged(change) if event.scenario.planned_keys().any(|key| key == change.pair.key) => Ok(()),
+            Kind::StoreChanged(change) => self.check_change(event, change),
             _ => Ok(()),
         }
     }
@@ -153,7 +153,7 @@ impl LockLog {
             LockEvent::Held { client, holding } => self.check_holder(event, client, holding)?,
             LockEvent::Dropped(client) => _ = self.holders.remove(&client),
             LockEvent::Released { client, fence } => self.check_released(event, client, fence)?,
-            LockEvent::Ended { client, end: End::Failed(reason), is_rejected: false } => {
+            LockEvent::Ended { client, end: EndReason::Failed(reason), is_rejected: false } => {
                 return event.violation(Oracle::Lock, format!("a recipe of c{client} fails: {reason}"));
             }
             LockEvent::ObserverBegan(client) => self.begin_observing(client),
@@ -165,10 +165,10 @@ impl LockLog {
     }
 
     /// Checks a client's report that it holds the lock.
-    fn check_holder(&mut self, event: &Event<'_>, client_id: u8, holding: &Holding) -> Verdict {
-        event.count(Oracle::Lock);
+    fn check_holder(&mut self, event: &Event<'_>, client_id: u8, holding: &LockOwnership) -> Verdict {
+        event.count_check(Oracle::Lock);
         let now = event.now;
-        let kind = event.scenario.workload.claim;
+        let kind = event.scenario.workload.lock_kind;
         let token = holding.fence.as_ref().map(|fence| fence.token);
         let is_new = self.holders.insert(client_id, holding.clone()).is_none_or(|before| before.fence != holding.fence);
         let Some(token) = token else { return Ok(()) };
@@ -208,7 +208,7 @@ impl LockLog {
     }
 
     fn check_observed(&mut self, event: &Event<'_>, client_id: u8, leader: Option<&Leader>) -> Verdict {
-        event.count(Oracle::Lock);
+        event.count_check(Oracle::Lock);
         let LockLog { observers, leaders, .. } = self;
         let progress = observers.get_mut(&client_id).expect("only observers report leaders");
         let Some(skipped) = leaders[progress.index..].iter().position(|state| state.as_ref() == leader) else {
@@ -245,10 +245,10 @@ impl LockLog {
         let holder = self.holders.iter().find(|(_, holding)| {
             change.deleted && holding.until > now && holding.fence.as_ref().is_some_and(|fence| fence.key == key)
         });
-        if let Some((client_id, Holding { until, .. })) = holder
+        if let Some((client_id, LockOwnership { until, .. })) = holder
             && event.scenario.has_steady_clocks(SKEW_PPM_MAX)
         {
-            let target_noun = target_noun(event.scenario.workload.claim);
+            let target_noun = target_noun(event.scenario.workload.lock_kind);
             let text = format!("the key of c{client_id} is gone, but c{client_id} holds {target_noun} until {until}");
             return event.violation(Oracle::Lock, text);
         }

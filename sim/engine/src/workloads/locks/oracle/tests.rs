@@ -1,7 +1,7 @@
 //! Tests that the oracle reports a violation if and only if a rule for locks, elections or semaphores is broken.
 
 use super::*;
-use crate::oracles::fixture::{Fixture, violated};
+use crate::oracles::fixture::{Fixture, violated_oracle_of};
 use iosdb_core::{LeaseId, Time};
 use iosdb_store::{Metadata, Pair};
 
@@ -11,8 +11,8 @@ fn fence(token: u64) -> Fence {
     Fence { key: Bytes::from(format!("lock/{token}")), token: Revision(token) }
 }
 
-fn holding(token: u64, until: Time) -> Holding {
-    Holding { lease: LeaseId(token), fence: Some(fence(token)), until }
+fn holding(token: u64, until: Time) -> LockOwnership {
+    LockOwnership { lease: LeaseId(token), fence: Some(fence(token)), until }
 }
 
 /// Reports a write of a key that was created at the revision `token`, or its deletion if `value` is `None`.
@@ -20,7 +20,7 @@ fn change(run: &mut Run, key: &[u8], token: u64, value: Option<&str>) {
     let revision = Revision(token);
     let metadata = Metadata { created: revision, modified: revision, version: 1, lease: LeaseId(token) };
     let pair = Pair { key, value: value.unwrap_or_default().as_bytes(), metadata };
-    run.emit(Kind::Changed(&Change { revision, pair, deleted: value.is_none(), previous: None }));
+    run.emit(Kind::StoreChanged(&Change { revision, pair, deleted: value.is_none(), previous: None }));
 }
 
 struct Run {
@@ -32,18 +32,18 @@ struct Run {
 impl Run {
     fn report(&mut self, lock_event: LockEvent<'_>) {
         let verdict = self.log.observe_client(&self.fixture.event(Kind::Workload), lock_event);
-        self.violated = self.violated.or(violated(verdict));
+        self.violated = self.violated.or(violated_oracle_of(verdict));
     }
 
     fn emit(&mut self, kind: Kind<'_>) {
-        self.violated = self.violated.or(violated(self.log.observe(&self.fixture.event(kind))));
+        self.violated = self.violated.or(violated_oracle_of(self.log.observe(&self.fixture.event(kind))));
     }
 }
 
 /// Returns the oracle that reports a violation in these events, if one does.
 fn violated_oracle(kind: LockRequestKind, events: impl FnOnce(&mut Run)) -> Option<Oracle> {
     let mut run = Run { fixture: Fixture::new(""), log: LockLog::default(), violated: None };
-    run.fixture.scenario.workload.claim = kind;
+    run.fixture.scenario.workload.lock_kind = kind;
     events(&mut run);
     run.violated
 }

@@ -27,7 +27,7 @@ pub struct Incident {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum OperationResult {
     Replied,
     NotDone,
     Unknown,
@@ -35,7 +35,7 @@ pub(super) enum Ending {
 
 pub(super) struct OperationEnd {
     pub at: u64,
-    pub ending: Ending,
+    pub ending: OperationResult,
     /// How long the operation was pending, in nanoseconds. It is zero for an operation that needs no quorum.
     pub waited: u64,
     pub error: Option<String>,
@@ -43,7 +43,7 @@ pub(super) struct OperationEnd {
 
 /// The history of a run. All lists are in chronological order, and all times are in nanoseconds.
 #[derive(Default)]
-pub(crate) struct Course {
+pub(crate) struct RunHistory {
     pub(super) incidents: Vec<Incident>,
     /// Each change of the leader. A deposed leader does not count, even if it has not yet learned that it is deposed.
     pub(super) leaders: Vec<(u64, Option<View>)>,
@@ -52,10 +52,10 @@ pub(crate) struct Course {
     /// them got a reply.
     pub(super) stalls: Vec<Range<u64>>,
     /// The times at which messages were dropped or corrupted. Messages that a partition has blocked do not count.
-    pub(super) losses: Vec<u64>,
+    pub(super) message_loss_times: Vec<u64>,
     pub(super) election_timeout: u64,
     /// A sentence about the first configuration.
-    pub(super) rules: String,
+    pub(super) configuration_text: String,
     /// The pending operations, by client and number. The value is the start time, or `None` if no quorum is needed.
     pending: BTreeMap<(u8, u32), Option<u64>>,
     waiting_since: Option<u64>,
@@ -65,10 +65,10 @@ pub(crate) struct Course {
     /// The position in `incidents` of the crash of each member that is down.
     crashes: BTreeMap<NodeId, usize>,
     /// The action that caused the latest incident, if that incident was added by the immediately preceding trace event.
-    fresh_action: Option<Action>,
+    latest_incident_cause: Option<Action>,
 }
 
-impl Course {
+impl RunHistory {
     pub(crate) fn new(scenario: &Scenario) -> Self {
         let election_timeout = scenario.cluster.options.election_timeout.0;
         let configuration = scenario.cluster.configuration().expect("the scenario has been checked");
@@ -78,14 +78,14 @@ impl Course {
             configuration.quorums().members().len(),
             duration(election_timeout)
         );
-        Self { election_timeout, rules, leaders: vec![(0, None)], ..Self::default() }
+        Self { election_timeout, configuration_text: rules, leaders: vec![(0, None)], ..Self::default() }
     }
 
     pub(crate) fn on_event(&mut self, Time(at): Time, event: &TraceEvent) {
         // A leader that moves to a higher view of its own, as it does for each new configuration, stays the leader.
         if matches!(
             event,
-            TraceEvent::NodeEvent { node_event: NodeEvent::SteppedDown { why: StepDown::Renewed, .. }, .. }
+            TraceEvent::NodeEvent { node_event: NodeEvent::SteppedDown { reason: StepDown::Renewed, .. }, .. }
         ) {
             return;
         }
@@ -100,20 +100,20 @@ impl Course {
             | TraceEvent::Crashed { node, .. }
             | TraceEvent::Fenced { node, .. }
             | TraceEvent::Stopped { node }
-                if self.leads(*node) =>
+                if self.is_leader(*node) =>
             {
                 self.leaders.push((at, None))
             }
-            TraceEvent::Lost { why: Loss::Dropped | Loss::Corrupted, .. } => self.losses.push(at),
+            TraceEvent::Lost { reason: Loss::Dropped | Loss::Corrupted, .. } => self.message_loss_times.push(at),
             TraceEvent::OperationBegan { client, number, needs_quorum, .. } => {
                 self.pending.insert((*client, *number), needs_quorum.then_some(at));
                 self.update_wait(at, false);
             }
-            TraceEvent::OperationEnded { client, number, outcome, why: reason } => {
+            TraceEvent::OperationEnded { client, number, outcome, reason } => {
                 let (ending, error) = match outcome {
-                    Outcome::Done { .. } => (Ending::Replied, None),
-                    Outcome::NotDone => (Ending::NotDone, reason.clone()),
-                    Outcome::Unknown => (Ending::Unknown, reason.clone()),
+                    Outcome::Done { .. } => (OperationResult::Replied, None),
+                    Outcome::NotDone => (OperationResult::NotDone, reason.clone()),
+                    Outcome::Unknown => (OperationResult::Unknown, reason.clone()),
                 };
                 self.end_operation(at, (*client, *number), ending, error);
             }
@@ -140,13 +140,13 @@ impl Course {
     /// Ends the pending operations of the clients for which `is_gone` holds, with an unknown outcome.
     pub(super) fn abandon_operations(&mut self, at: u64, is_gone: impl Fn(u8) -> bool) {
         let keys: Vec<_> = self.pending.keys().copied().filter(|(client, _)| is_gone(*client)).collect();
-        keys.into_iter().for_each(|key| self.end_operation(at, key, Ending::Unknown, None));
+        keys.into_iter().for_each(|key| self.end_operation(at, key, OperationResult::Unknown, None));
     }
 
-    fn end_operation(&mut self, at: u64, key: (u8, u32), ending: Ending, error: Option<String>) {
+    fn end_operation(&mut self, at: u64, key: (u8, u32), ending: OperationResult, error: Option<String>) {
         let Some(began) = self.pending.remove(&key) else { return };
         self.ends.push(OperationEnd { at, ending, waited: at - began.unwrap_or(at), error });
-        self.update_wait(at, began.is_some() && ending == Ending::Replied);
+        self.update_wait(at, began.is_some() && ending == OperationResult::Replied);
     }
 
     /// Updates `waiting_since`, and records a stall if a wait of at least an election timeout has just ended.
@@ -166,23 +166,23 @@ impl Course {
         self.leaders.last()?.1
     }
 
-    fn leads(&self, node: NodeId) -> bool {
+    fn is_leader(&self, node: NodeId) -> bool {
         self.leader().is_some_and(|view| view.node == node)
     }
 
-    fn name(&self, node: NodeId) -> String {
-        if self.leads(node) { format!("leader {node}") } else { node.to_string() }
+    fn member_label(&self, node: NodeId) -> String {
+        if self.is_leader(node) { format!("leader {node}") } else { node.to_string() }
     }
 
-    fn add(&mut self, at: u64, node: Option<NodeId>, kind: &str, text: &str, weight: u8) {
-        let weight = weight + u8::from(node.is_some_and(|node| self.leads(node)));
+    fn add_incident(&mut self, at: u64, node: Option<NodeId>, kind: &str, text: &str, weight: u8) {
+        let weight = weight + u8::from(node.is_some_and(|node| self.is_leader(node)));
         // Only the first sentence of an error is kept. The others are hints for operators.
         let text = with_short_durations(&with_short_indexes(text.split(". ").next().unwrap_or(text)));
         self.incidents.push(Incident { at, member: node.map(|node| node.0), kind: kind.into(), text, weight });
     }
 
     fn record_incident(&mut self, at: u64, event: &TraceEvent) {
-        match (event, self.fresh_action.take()) {
+        match (event, self.latest_incident_cause.take()) {
             (TraceEvent::PlanAction { action, target, .. }, _) => self.record_action(at, action, *target),
             (TraceEvent::NoEffect { .. }, Some(_)) => drop(self.incidents.pop()),
             // The sentence that describes a fault is easier to read than the scenario line that caused it.
@@ -199,7 +199,7 @@ impl Course {
             (TraceEvent::Crashed { node, lost_power }, _) => {
                 let (kind, verb) = if *lost_power { ("power loss", "loses power") } else { ("crash", "crashes") };
                 self.crashes.insert(*node, self.incidents.len());
-                self.add(at, Some(*node), kind, &format!("{} {verb}", self.name(*node)), 2);
+                self.add_incident(at, Some(*node), kind, &format!("{} {verb}", self.member_label(*node)), 2);
             }
             (TraceEvent::PowerLost { node, crash_corruption }, _)
                 if crash_corruption.lost + crash_corruption.torn > 0 =>
@@ -213,28 +213,46 @@ impl Course {
                 let crash = &mut self.incidents[crash];
                 crash.text += &format!("; back after {}", duration(at - crash.at));
             }
-            (TraceEvent::NodeEvent { node, node_event: NodeEvent::SteppedDown { why: reason, .. } }, _)
-                if self.leads(*node) && *reason != StepDown::Stopping =>
+            (TraceEvent::NodeEvent { node, node_event: NodeEvent::SteppedDown { reason, .. } }, _)
+                if self.is_leader(*node) && *reason != StepDown::Stopping =>
             {
-                self.add(at, Some(*node), "step-down", &format!("{node} steps down: {}", step_down_reason(*reason)), 1);
+                self.add_incident(
+                    at,
+                    Some(*node),
+                    "step-down",
+                    &format!("{node} steps down: {}", step_down_reason(*reason)),
+                    1,
+                );
             }
             (TraceEvent::NodeEvent { node_event: NodeEvent::Entered { epoch, .. }, .. }, _) if *epoch > self.epoch => {
                 self.epoch = *epoch;
-                self.add(at, None, "new epoch", &format!("a new configuration takes effect (epoch {epoch})"), 1);
+                self.add_incident(
+                    at,
+                    None,
+                    "new epoch",
+                    &format!("a new configuration takes effect (epoch {epoch})"),
+                    1,
+                );
             }
             (TraceEvent::Fenced { node, fault }, _) => {
                 self.crashes.insert(*node, self.incidents.len());
-                self.add(at, Some(*node), "fatal error", &format!("{} stops itself: {fault}", self.name(*node)), 2);
+                self.add_incident(
+                    at,
+                    Some(*node),
+                    "fatal error",
+                    &format!("{} stops itself: {fault}", self.member_label(*node)),
+                    2,
+                );
             }
             (TraceEvent::NodeEvent { node, node_event: NodeEvent::Quarantined(reason) }, _) => {
-                self.add(at, Some(*node), "quarantine", &format!("{node} is in quarantine: {reason}"), 2);
+                self.add_incident(at, Some(*node), "quarantine", &format!("{node} is in quarantine: {reason}"), 2);
             }
-            (TraceEvent::StartRejected { node, why: reason }, _) => {
-                self.add(at, Some(*node), "no start", &format!("{node} refuses to start: {reason}"), 1);
+            (TraceEvent::StartRejected { node, reason }, _) => {
+                self.add_incident(at, Some(*node), "no start", &format!("{node} refuses to start: {reason}"), 1);
             }
             (TraceEvent::Healed { nodes }, _) => {
                 self.incidents.pop_if(|last| last.at == at && last.kind == "heal");
-                self.add(
+                self.add_incident(
                     at,
                     None,
                     "heal",
@@ -257,12 +275,16 @@ impl Course {
             Action::Partition(_) | Action::Isolate(_) | Action::Cut(_) | Action::Clog(_) => 2,
             Action::Pause(_) | Action::Stop(_) | Action::Load(_) | Action::TakeOver(_) | Action::StartMember(_) => 2,
             _ if action.empties_disk() => 2,
-            Action::SlowDown(_) | Action::Throttle(_) | Action::FillDisk(_) | Action::Rot(_) | Action::Members(_) => 1,
+            Action::SlowDown(_)
+            | Action::Throttle(_)
+            | Action::FillDisk(_)
+            | Action::BitRot(_)
+            | Action::Members(_) => 1,
             _ => 0,
         };
         let mut text = action.to_string().replace(" for=", " for ");
         if let Some((selector, node)) = action.target().zip(target) {
-            text = text.replacen(&format!(" {selector}"), &format!(" {}", self.name(node)), 1);
+            text = text.replacen(&format!(" {selector}"), &format!(" {}", self.member_label(node)), 1);
         }
         let (kind, text) = match action {
             Action::Members(change) => ("membership", format!("an operator asks for the members {}", change.nodes)),
@@ -275,7 +297,7 @@ impl Course {
             Action::Clog(_) => ("link stall", text.replacen("clog", "messages are held back on", 1)),
             Action::Cut(_) => ("link cut", text.replacen("cut", "messages are lost on", 1)),
             Action::Jump(_) | Action::Skew(_) | Action::SetDate(_) => ("clock", text),
-            Action::Rot(_) => ("bit rot", text),
+            Action::BitRot(_) => ("bit rot", text),
             Action::FillDisk(_) => ("disk full", text),
             Action::PauseClient(_) | Action::CrashClient(_) | Action::CloseClient(_) | Action::Disconnect(_) => {
                 ("client fault", text)
@@ -283,8 +305,8 @@ impl Course {
             _ => (text.split(' ').next().unwrap_or_default(), text.clone()),
         };
         // A fault that is much shorter than an election timeout rarely explains an outage.
-        let is_short = (1..self.election_timeout / 4).contains(&action.length().0);
-        self.add(at, target, kind, &text, if is_short { weight / 2 } else { weight });
-        self.fresh_action = Some(action.clone());
+        let is_short = (1..self.election_timeout / 4).contains(&action.total_duration().0);
+        self.add_incident(at, target, kind, &text, if is_short { weight / 2 } else { weight });
+        self.latest_incident_cause = Some(action.clone());
     }
 }
