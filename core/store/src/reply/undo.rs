@@ -75,6 +75,12 @@ impl Action {
             Action::TooLarge => "its write exceeds a size limit",
         })
     }
+
+    /// The former name of [`Self::skip_reason`]. It stays because users of `iosdb-client` can call it.
+    #[deprecated(note = "renamed to `skip_reason`")]
+    pub fn obstacle(self) -> Option<&'static str> {
+        self.skip_reason()
+    }
 }
 
 impl<'a> Codec<'a> for PlanPage<'a> {

@@ -115,6 +115,12 @@ impl Session {
         Ok(())
     }
 
+    /// The former name of [`Self::recheck_certificate`]. It stays because users of `iosdb-client` can call it.
+    #[deprecated(note = "renamed to `recheck_certificate`")]
+    pub fn check_again(&mut self, unix_seconds: u64) -> Result<(), String> {
+        self.recheck_certificate(unix_seconds)
+    }
+
     /// The protocol that both sides have agreed on in the handshake.
     pub fn alpn(&self) -> Option<&[u8]> {
         self.connection.alpn_protocol()
