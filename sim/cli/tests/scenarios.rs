@@ -104,10 +104,8 @@ fn every_committed_scenario_is_valid_and_those_of_the_gallery_pass() {
         assert!(!scenario.is_generated, "{name}: remove the line `generated`, and the lines without an effect");
         let is_fixed = name.ends_with(".fixed.ios");
         assert_eq!(scenario.expect != Expect::Ok, must_fail(&file), "{name}: only the gallery expects violations");
-        assert!(
-            is_fixed || text.lines().filter(|line| line.starts_with('#')).count() >= 3,
-            "{name} lacks a description"
-        );
+        let description_words = text.lines().filter_map(|line| line.strip_prefix('#')).flat_map(str::split_whitespace);
+        assert!(is_fixed || description_words.count() >= 25, "{name} lacks a description");
         if !is_in_gallery(&file) {
             continue;
         }
