@@ -59,7 +59,7 @@ impl Client {
                 if !backoff.is_zero() {
                     sleep(backoff).await;
                 }
-                member = member + 1;
+                member += 1;
                 backoff = (backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
             }
         };

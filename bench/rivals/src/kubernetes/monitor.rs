@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     BoxError,
-    cluster::exchange,
+    cluster::send_and_read_to_end,
     disk::Disk,
     etcd::{self, RANGE},
     servers::{Servers, cpu_time_us, number_after},
@@ -72,7 +72,7 @@ impl Monitor {
         samples.push(last);
         let after = self.servers.usage()?;
         let mut stats = self.run.stats();
-        for member in (0..self.run.members.len()).filter(|member| self.servers.memory(*member)[0] == 0) {
+        for member in (0..self.run.members.len()).filter(|member| self.servers.memory(*member).current_bytes == 0) {
             stats.record_failure("members that have exited", self.servers.last_log_lines(member).join(" <- "));
         }
         let cost = PhaseCost {
@@ -160,7 +160,8 @@ pub async fn poll_member(run: Arc<Run>, member: usize, is_ios: bool) {
             run.stats().record_leader(member, status.raft_term);
         }
         if is_ios {
-            let metrics = exchange(run.members[member], "GET /metrics HTTP/1.0\r\n\r\n").await.unwrap_or_default();
+            let metrics =
+                send_and_read_to_end(run.members[member], "GET /metrics HTTP/1.0\r\n\r\n").await.unwrap_or_default();
             run.stats().history_bytes[member] = number_after(&metrics, "ios_history_bytes");
         }
         sleep(SAMPLE_INTERVAL).await;
