@@ -1,7 +1,8 @@
 //! Tests of memory usage: a receiver's allocations are bounded by the bytes actually received, no matter what the
 //! length fields claim. Healthy links and members allocate almost nothing.
 //!
-//! This file has a single test, because the counting allocator covers all threads of the process.
+//! Each tier (default and nightly) has a single test here, because the counting allocator covers all threads of the
+//! process.
 
 #![expect(unsafe_code, reason = "only an allocator can count what is allocated")]
 
@@ -17,7 +18,10 @@ use iosdb_core::{
 };
 use std::{
     alloc::{GlobalAlloc, Layout, System},
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 struct CountingAllocator;
@@ -59,13 +63,28 @@ fn measure(work: impl FnOnce()) -> Cost {
     Cost { peak_bytes: PEAK_BYTES.load(Relaxed) - live, allocations: ALLOCATIONS.load(Relaxed) - allocations }
 }
 
+/// Keeps the two tests from running at the same time with `--include-ignored`.
+static MEASUREMENT: Mutex<()> = Mutex::new(());
+
 #[test]
 fn allocation_is_bounded_by_received_bytes() {
+    let _exclusive = MEASUREMENT.lock().unwrap_or_else(PoisonError::into_inner);
     oversized_lengths_allocate_nothing();
     announced_payloads_allocate_only_received_bytes();
     claimed_list_lengths_allocate_less_than_two_megabytes();
     healthy_link_allocates_per_chunk();
-    healthy_cluster_allocates_per_batch();
+    for puts in [1, 16, 64] {
+        healthy_replicas_allocate_per_batch(puts);
+    }
+    healthy_nodes_allocate_little_per_request(16);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn nodes_allocate_little_with_small_and_large_batches() {
+    let _exclusive = MEASUREMENT.lock().unwrap_or_else(PoisonError::into_inner);
+    healthy_nodes_allocate_little_per_request(1);
+    healthy_nodes_allocate_little_per_request(64);
 }
 
 /// The fixed-size head of a frame. It claims the given lengths, whatever the length of `body` is.
@@ -176,23 +195,26 @@ fn check_link<M: Framed>(message: &M, times: usize, allocations_max: usize) {
     );
 }
 
-/// Counts allocations of all three members and the client together. The replicas' allocations per batch must not grow
-/// with the number of requests in the batch. In whole nodes, a request may allocate only for its encoding, and for the
-/// data that the store and the sessions keep.
-fn healthy_cluster_allocates_per_batch() {
-    const BATCHES: usize = 640;
-    // The number of puts in each batch.
-    for puts in [1, 16, 64] {
-        let mut replicas = ReplicaCluster::new(puts);
-        let mut nodes = NodeCluster::new(puts);
-        // Warms up: all keys exist, and all buffers have their final size.
-        replicas.run(BATCHES as u64, puts);
-        nodes.run(20_000 / puts as u64, puts);
-        let allocations = measure(|| replicas.run(BATCHES as u64, puts)).allocations;
-        assert!(allocations <= 3 * BATCHES, "{allocations} allocations for {BATCHES} batches of {puts}");
-        let allocations = measure(|| nodes.run(BATCHES as u64, puts)).allocations;
-        // The limit is high enough for each member to keep the old value of every put.
-        let limit = (12 + 7 * puts) * BATCHES;
-        assert!(allocations <= limit, "{allocations} allocations for {BATCHES} batches of {puts} puts, limit {limit}");
-    }
+const BATCHES: usize = 640;
+
+/// Counts the allocations of three replicas together, with `puts` requests in each batch. The allocations per batch
+/// must not grow with that number.
+fn healthy_replicas_allocate_per_batch(puts: usize) {
+    let mut replicas = ReplicaCluster::new(puts);
+    // Warms up, so that all buffers have their final size.
+    replicas.run(BATCHES as u64, puts);
+    let allocations = measure(|| replicas.run(BATCHES as u64, puts)).allocations;
+    assert!(allocations <= 3 * BATCHES, "{allocations} allocations for {BATCHES} batches of {puts}");
+}
+
+/// Counts the allocations of three whole nodes and the client together, with `puts` requests in each batch. A request
+/// may allocate only for its encoding, and for the data that the store and the sessions keep.
+fn healthy_nodes_allocate_little_per_request(puts: usize) {
+    let mut nodes = NodeCluster::new(puts);
+    // Warms up: all keys exist, and all buffers have their final size.
+    nodes.run(20_000 / puts as u64, puts);
+    let allocations = measure(|| nodes.run(BATCHES as u64, puts)).allocations;
+    // The limit is high enough for each member to keep the old value of every put.
+    let limit = (12 + 7 * puts) * BATCHES;
+    assert!(allocations <= limit, "{allocations} allocations for {BATCHES} batches of {puts} puts, limit {limit}");
 }

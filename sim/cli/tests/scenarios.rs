@@ -52,9 +52,22 @@ fn must_fail(file: &Path) -> bool {
 }
 
 #[test]
-fn each_failure_of_the_gallery_has_a_fixed_version_and_its_cause_survives_shrinking() {
+fn each_failure_of_the_gallery_has_a_fixed_version() {
+    check_gallery_failures(|file| file.ends_with("stale-read.ios") || file.ends_with("no-sync.ios"));
+}
+
+#[test]
+#[ignore = "nightly"]
+fn the_cause_of_each_failure_of_the_gallery_survives_shrinking() {
+    check_gallery_failures(|_| true);
+}
+
+/// Checks that each failing scenario differs from its fixed version in one line. For the files that `should_shrink`
+/// selects, also checks that this line survives shrinking.
+fn check_gallery_failures(should_shrink: fn(&Path) -> bool) {
     let failures: Vec<PathBuf> = committed_scenarios().into_iter().filter(|file| must_fail(file)).collect();
     assert!(failures.len() >= 6);
+    assert!(failures.iter().any(|file| should_shrink(file)));
     for file in failures {
         let [failing, fixed] = [file.clone(), file.with_extension("fixed.ios")].map(|file| {
             let text = fs::read_to_string(file).expect("a failure has a twin");
@@ -63,8 +76,12 @@ fn each_failure_of_the_gallery_has_a_fixed_version_and_its_cause_survives_shrink
         });
         let differences: Vec<_> = failing.iter().zip(&fixed).filter(|(left, right)| left != right).collect();
         assert_eq!((differences.len(), failing.len()), (1, fixed.len()), "{}", file.display());
+        if !should_shrink(&file) {
+            continue;
+        }
         let world = &mut new_world();
-        let shrunk = shrink(&failing.join("\n").parse().unwrap(), SHRINK_BUDGET_EVENTS, world).unwrap();
+        let scenario = failing.join("\n").parse().expect("a valid scenario");
+        let shrunk = shrink(&scenario, SHRINK_BUDGET_EVENTS, world).expect("the scenario fails");
         let explanation = narrate(world, "shrunk", &shrunk.scenario, None).text;
         assert!(
             explanation.contains(&format!("\n    {}\n", differences[0].0)),

@@ -233,15 +233,15 @@ fn options_of(command: &clap::Command) -> Vec<&str> {
 }
 
 /// Checks that the help of every subcommand of `parent`, at any depth, lists its own options but no global ones.
-fn check_help_below(path: &str, parent: &clap::Command, global_options: &[&str]) {
-    for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
+/// Of the three ways to ask for help, each command is checked with `spelling_count`, and the commands take turns.
+fn check_help_below(path: &str, parent: &clap::Command, global_options: &[&str], spelling_count: usize) {
+    for (position, command) in parent.get_subcommands().filter(|command| !command.is_hide_set()).enumerate() {
         let path = format!("{path} {}", command.get_name());
         let own_options = options_of(command);
         let without_arguments = command.is_arg_required_else_help_set().then(|| path.clone());
-        for line in [format!("{path} -h"), format!("{path} --help"), format!("help {path}")]
-            .into_iter()
-            .chain(without_arguments)
-        {
+        let mut spellings = [format!("{path} -h"), format!("{path} --help"), format!("help {path}")];
+        spellings.rotate_left(position % 3);
+        for line in spellings.into_iter().take(spelling_count).chain(without_arguments) {
             let help = help_of(&format!("ios {line}"));
             assert!(help.contains("`ios --help` lists the global options"), "{line}: {help}");
             for option in own_options.iter().chain(global_options) {
@@ -252,7 +252,7 @@ fn check_help_below(path: &str, parent: &clap::Command, global_options: &[&str])
                 );
             }
         }
-        check_help_below(&path, command, global_options);
+        check_help_below(&path, command, global_options, spelling_count);
     }
 }
 
@@ -262,7 +262,14 @@ fn help_of_a_command_lists_its_own_options_and_points_to_the_global_ones() {
     let global_options = options_of(&root);
     let help = help_of("ios --help");
     assert!(global_options.iter().all(|option| help_lists_option(&help, option)), "{help}");
-    check_help_below("", &root, &global_options);
+    check_help_below("", &root, &global_options, 1);
     assert!(help_lists_option(&help_of("ios tls renew --help"), "dir"), "`ios --help` lacks the options of `ios tls`");
     assert_eq!(help_of("ios --timeout 1s put --json --help"), help_of("ios put --help"));
+}
+
+#[test]
+#[ignore = "nightly"]
+fn every_way_to_ask_for_help_lists_the_options_of_the_command() {
+    let root = Arguments::command();
+    check_help_below("", &root, &options_of(&root), 3);
 }

@@ -14,11 +14,20 @@ use crate::{
 use iosdb_core::{
     Nanos,
     message::{ClientResponse, Rejection},
+    service::Access,
 };
-use iosdb_store::{List, Operation};
+use iosdb_store::{List, Operation, encode_list};
 
 fn all_keys() -> RangeRequest {
     RangeRequest { key: bytes("\0"), range_end: bytes("\0"), ..Default::default() }
+}
+
+/// Writes more keys than the store visits in one read. The writes bypass the gateway, which is much faster.
+fn put_many_keys(world: &mut World) {
+    for number in 0..10_100 {
+        let key = format!("n{number:05}");
+        world.execute(Access::Write, &encode_list(&[Operation::put(key.as_bytes(), b"")])).unwrap();
+    }
 }
 
 pub(super) fn keys(response: &RangeResponse) -> Vec<&str> {
@@ -121,7 +130,7 @@ fn large_range_is_read_in_pages() {
     assert_eq!((response.kvs.len(), response.count, response.more), (5, 5, false));
     let response = world.range(&RangeRequest { limit: 4, ..all_keys() }).unwrap();
     assert_eq!((response.kvs.len(), response.count, response.more), (4, 5, true));
-    (0..10_100).for_each(|number| _ = world.put(&format!("n{number:05}"), ""));
+    put_many_keys(&mut world);
     let descending = RangeRequest { sort_order: SortOrder::Descend as i32, keys_only: true, ..all_keys() };
     let response = world.range(&descending).unwrap();
     assert_eq!((response.kvs.len(), response.count), (10_105, 10_105));
@@ -154,7 +163,7 @@ fn more_is_true_only_if_a_key_follows_at_that_revision() {
     let mut world = World::new();
     ["a", "b", "c"].iter().for_each(|key| _ = world.put(key, "v"));
     // The keys written next do not exist at revision 4. They are so many that the store stops its scan early.
-    (0..10_100).for_each(|number| _ = world.put(&format!("n{number:05}"), ""));
+    put_many_keys(&mut world);
     let mut read = |limit| {
         let response = world.range(&RangeRequest { limit, revision: 4, ..all_keys() }).unwrap();
         (response.kvs.len(), response.count, response.more)

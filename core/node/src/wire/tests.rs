@@ -141,9 +141,9 @@ fn truncation_trailing_bytes_and_bit_flips_are_rejected() {
 }
 
 /// Forges headers with valid checksums. A header that is cut short or extended must be rejected, and changing a byte
-/// must never cause a panic.
-fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
-    for message in messages {
+/// must never cause a panic. Each byte takes the boundary values of a varint, and one in `stride` of the other values.
+fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M], stride: usize) {
+    for (position, message) in messages.iter().enumerate() {
         let bytes = encode(message);
         let header_len = u32::from_le_bytes(bytes[4..8].try_into().unwrap()) as usize;
         let (header, payload) = bytes[HEAD_LEN..].split_at(header_len);
@@ -165,7 +165,11 @@ fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
             assert_eq!(error, FrameError::PayloadShort { bytes: 1 });
         }
         for offset in 0..header.len() {
-            for byte in 0..=255 {
+            for byte in 0..=u8::MAX {
+                let is_boundary = matches!(byte, 0 | 1 | 0x7f | 0x80 | 0xff);
+                if !is_boundary && !(position + offset + usize::from(byte)).is_multiple_of(stride) {
+                    continue;
+                }
                 let mut header = header.to_vec();
                 header[offset] = byte;
                 if let Ok(other) = decode_frame::<M>(&forge_frame::<M>(&header, payload)) {
@@ -178,9 +182,17 @@ fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
 
 #[test]
 fn forged_header_is_rejected_without_panic() {
-    check_forgery(&peer_messages());
-    check_forgery(&requests());
-    check_forgery(&responses());
+    check_forgery(&peer_messages(), 17);
+    check_forgery(&requests(), 17);
+    check_forgery(&responses(), 17);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn no_value_of_a_header_byte_causes_a_panic() {
+    check_forgery(&peer_messages(), 1);
+    check_forgery(&requests(), 1);
+    check_forgery(&responses(), 1);
 }
 
 #[test]

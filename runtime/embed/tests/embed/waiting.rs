@@ -50,15 +50,32 @@ impl<const BUG: u8> StateMachine for Buggy<BUG> {
 }
 
 #[test]
+fn bugs_in_the_timeout_and_in_the_acknowledgement_are_found() {
+    find_bugs_and_shrink(&[EARLY_TIMEOUT]);
+}
+
+#[test]
+#[ignore = "nightly"]
 fn bugs_in_the_timeout_and_in_the_acknowledgement_shrink_to_a_few_requests() {
-    for simulation in
-        [simulation::<Buggy<EARLY_TIMEOUT>>(), simulation::<Buggy<NO_TIMEOUT>>(), simulation::<Buggy<STALE_ACK>>()]
-    {
-        let shrunk = simulation.shrink(&simulation.find(0..5).unwrap().scenario).unwrap();
+    find_bugs_and_shrink(&[EARLY_TIMEOUT, NO_TIMEOUT, STALE_ACK]);
+}
+
+/// Checks that the simulator finds every bug, and that the failures of `bugs_to_shrink` shrink to a few requests.
+fn find_bugs_and_shrink(bugs_to_shrink: &[u8]) {
+    for (bug, simulation) in [
+        (EARLY_TIMEOUT, simulation::<Buggy<EARLY_TIMEOUT>>()),
+        (NO_TIMEOUT, simulation::<Buggy<NO_TIMEOUT>>()),
+        (STALE_ACK, simulation::<Buggy<STALE_ACK>>()),
+    ] {
+        let failure = simulation.find(0..5).expect("the simulator finds the bug");
+        if !bugs_to_shrink.contains(&bug) {
+            continue;
+        }
+        let shrunk = simulation.shrink(&failure.scenario).expect("the scenario fails");
         let text = shrunk.scenario.to_string();
         println!("{}\n{text}", shrunk.violation);
         assert!((1..=6).contains(&text.matches(" propose ").count()), "{text}");
-        let violation = simulation.run(&text.parse().unwrap()).violation.unwrap();
+        let violation = simulation.run(&text.parse().expect("a valid scenario")).violation.expect("it still fails");
         assert!(
             ["claimed twice", "misjudged", "withheld"].iter().any(|message| violation.text.contains(message)),
             "{violation}"

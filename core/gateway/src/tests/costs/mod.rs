@@ -155,15 +155,28 @@ fn check_time_left(remaining: Nanos, age: Nanos) {
     assert!(is_accurate, "a lease of {TTL} has {remaining} left after {age}");
 }
 
-#[test]
-fn each_operation_costs_what_the_table_says() {
+/// Variations of [`SETUP`] that must not change the costs.
+fn other_setups() -> [Setup; 3] {
     let near = Delays { client: Nanos::micros(2300), member: Nanos::micros(170), sync: Nanos::micros(410) };
-    for setup in [
-        SETUP,
+    [
         Setup { heartbeat_factor: 1, ..SETUP },
         Setup { members: 5, has_users: true, ..SETUP },
         Setup { delays: near, ..SETUP },
-    ] {
+    ]
+}
+
+#[test]
+fn each_operation_costs_what_the_table_says() {
+    for (row, other_setup) in TABLE.iter().zip(other_setups().into_iter().cycle()) {
+        SETUP.check(row);
+        other_setup.check(row);
+    }
+}
+
+#[test]
+#[ignore = "nightly"]
+fn each_operation_costs_the_same_in_every_setup() {
+    for setup in other_setups() {
         TABLE.iter().for_each(|row| setup.check(row));
     }
 }

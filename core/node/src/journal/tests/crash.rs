@@ -326,7 +326,14 @@ struct Explorer {
     open_count: usize,
     /// Number of segment files that were reused.
     reuse_count: usize,
+    /// Recovery is checked after every first crash, but only one in this many is followed by further crashes.
+    stride: usize,
+    /// Number of first crashes so far.
+    first_crash_count: usize,
 }
+
+/// The stride of the tests that run by default. Their nightly versions explore every pair of crashes.
+const SAMPLE_STRIDE: usize = 7;
 
 impl Explorer {
     /// Explores all crashes, and returns the number of times that a journal was opened.
@@ -336,7 +343,22 @@ impl Explorer {
 
     /// Explores all crashes, and returns the explorer with its counters.
     fn explore_with_counters(options: &JournalOptions, incarnations: Vec<(Vec<Action>, Granularity)>) -> Explorer {
-        let mut explorer = Explorer { options: options.clone(), incarnations, open_count: 0, reuse_count: 0 };
+        Self::explore_with_stride(options, incarnations, 1)
+    }
+
+    fn explore_with_stride(
+        options: &JournalOptions,
+        incarnations: Vec<(Vec<Action>, Granularity)>,
+        stride: usize,
+    ) -> Explorer {
+        let mut explorer = Explorer {
+            options: options.clone(),
+            incarnations,
+            open_count: 0,
+            reuse_count: 0,
+            stride,
+            first_crash_count: 0,
+        };
         explorer.run_incarnation(0, CachedDisk::formatted(), History::new());
         explorer
     }
@@ -346,6 +368,12 @@ impl Explorer {
         let (mut journal, recovered) =
             open(&mut disk.visible_files(), &self.options).unwrap_or_else(|error| panic!("{error}"));
         history.check_after_reopen(&recovered);
+        if number == 1 {
+            self.first_crash_count += 1;
+            if !self.first_crash_count.is_multiple_of(self.stride) {
+                return;
+            }
+        }
         let Some((actions, granularity)) = self.incarnations.get(number).cloned() else { return };
         let mut actions = actions.into_iter();
         let mut pending = VecDeque::new();
@@ -440,11 +468,22 @@ fn any_part_of_a_write_may_survive_a_crash() {
     assert!(open_count > 3000, "{open_count}");
 }
 
-#[test]
-fn recovery_survives_a_second_crash() {
+/// Explores two crashes in a row, and returns the number of times that a journal was opened.
+fn crash_twice_in_basic_workload(stride: usize) -> usize {
     let coarse = Granularity { atoms_per_record: 1, independent_atoms: 4 };
     let incarnations = vec![(basic_workload(1), coarse), (vec![Action::Append(vec![accepted(9, 1)])], coarse)];
-    let open_count = Explorer::explore(&options(32, 4 << 10), incarnations);
+    Explorer::explore_with_stride(&options(32, 4 << 10), incarnations, stride).open_count
+}
+
+#[test]
+fn recovery_survives_a_second_crash() {
+    crash_twice_in_basic_workload(SAMPLE_STRIDE);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn recovery_survives_every_pair_of_crashes() {
+    let open_count = crash_twice_in_basic_workload(1);
     assert!(open_count > 10_000, "{open_count}");
 }
 
@@ -475,10 +514,21 @@ fn segment_rollover_survives_a_crash_at_every_operation() {
     let fine = Granularity { atoms_per_record: 2, independent_atoms: 6 };
     let open_count = Explorer::explore(&options(4, 4 << 10), vec![(rollover_workload(1), fine)]);
     assert!(open_count > 2000, "{open_count}");
+    crash_twice_in_rollover_workload(SAMPLE_STRIDE);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn segment_rollover_survives_every_pair_of_crashes() {
+    let open_count = crash_twice_in_rollover_workload(1);
+    assert!(open_count > 5000, "{open_count}");
+}
+
+/// Explores two crashes in a row, and returns the number of times that a journal was opened.
+fn crash_twice_in_rollover_workload(stride: usize) -> usize {
     let coarse = Granularity { atoms_per_record: 1, independent_atoms: 2 };
     let incarnations = vec![(rollover_workload(1), coarse), (vec![Action::Append(vec![accepted(9, 1)])], coarse)];
-    let open_count = Explorer::explore(&options(4, 4 << 10), incarnations);
-    assert!(open_count > 5000, "{open_count}");
+    Explorer::explore_with_stride(&options(4, 4 << 10), incarnations, stride).open_count
 }
 
 #[test]
@@ -497,8 +547,7 @@ fn sealing_eagerly_survives_the_same_crashes() {
 
 /// Takes two snapshots in a log whose segments hold four records. Records are written while a snapshot is being
 /// written.
-#[test]
-fn snapshot_and_log_survive_a_crash_at_every_operation() {
+fn two_snapshots_workload() -> Vec<Action> {
     let mut workload = rollover_workload(1);
     workload.insert(2, Action::Snapshot(Index(5)));
     workload.extend([
@@ -506,16 +555,33 @@ fn snapshot_and_log_survive_a_crash_at_every_operation() {
         Action::Append(vec![accepted(9, 15), commit_index(14)]),
         Action::Idle,
     ]);
+    workload
+}
+
+#[test]
+fn snapshot_and_log_survive_a_crash_at_every_operation() {
     let fine = Granularity { atoms_per_record: 2, independent_atoms: 5 };
-    let open_count = Explorer::explore(&options(4, 4 << 10), vec![(workload.clone(), fine)]);
+    let open_count = Explorer::explore(&options(4, 4 << 10), vec![(two_snapshots_workload(), fine)]);
     assert!(open_count > 2000, "{open_count}");
+    crash_twice_in_two_snapshots_workload(SAMPLE_STRIDE);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn snapshot_and_log_survive_every_pair_of_crashes() {
+    let open_count = crash_twice_in_two_snapshots_workload(1);
+    assert!(open_count > 5000, "{open_count}");
+}
+
+/// Explores two crashes in a row, and returns the number of times that a journal was opened.
+fn crash_twice_in_two_snapshots_workload(stride: usize) -> usize {
     let coarse = Granularity { atoms_per_record: 1, independent_atoms: 2 };
     let second_workload = vec![Action::Append(vec![accepted(10, 16)]), Action::Snapshot(Index(15))];
-    let open_count = Explorer::explore(
-        &options(4, 4 << 10),
-        vec![(workload, coarse), (second_workload, Granularity { atoms_per_record: 1, independent_atoms: 1 })],
-    );
-    assert!(open_count > 5000, "{open_count}");
+    let incarnations = vec![
+        (two_snapshots_workload(), coarse),
+        (second_workload, Granularity { atoms_per_record: 1, independent_atoms: 1 }),
+    ];
+    Explorer::explore_with_stride(&options(4, 4 << 10), incarnations, stride).open_count
 }
 
 fn append(indexes: core::ops::Range<u64>) -> Action {

@@ -556,8 +556,13 @@ fn quota_check_reads_no_keys_for_an_unauthorized_caller() {
 fn the_leases_of_one_user_leave_half_of_the_store_free() {
     let mut harness = Harness::new();
     harness.store.set_capacity(Some(iosdb_core::Capacity { quota_bytes: 1 << 20, ..iosdb_core::Capacity::UNLIMITED }));
-    let failure =
-        (1..).find_map(|id| harness.failure(&[Operation::Grant { lease: LeaseId(id), ttl: Nanos::secs(10) }]));
+    // `Harness::failure` would audit the whole store after each of thousands of grants, which takes quadratic time.
+    let failure = (1..).find_map(|id| {
+        let grant = encode_list(&[Operation::Grant { lease: LeaseId(id), ttl: Nanos::secs(10) }]);
+        let reply = harness.send(&user("ada"), &grant).unwrap();
+        if let Ok(Reply::Rejected(error)) = Reply::decode(&reply) { Some(error) } else { None }
+    });
+    harness.store.audit().unwrap();
     assert!(matches!(failure, Some(ExecutionError::TooManyLeases(_))), "{failure:?}");
     assert!(harness.store.leases.bytes().abs_diff(512 << 10) < 1 << 10);
 }
