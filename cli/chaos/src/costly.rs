@@ -180,7 +180,7 @@ fn run_attackers(cluster: &LocalCluster, options: &CostlyOptions, report: &mut R
             let start = now();
             // A single refresh may fail. The check is whether the lease still exists at the end.
             let _ = holder.write(&[Operation::Refresh { leases: List::new(&lease) }]);
-            report.slowest_refresh = report.slowest_refresh.max(now().since(start));
+            report.slowest_refresh_latency = report.slowest_refresh_latency.max(now().since(start));
             pause(Nanos::secs(1));
         }
         is_over.store(true, Relaxed);
@@ -277,7 +277,7 @@ struct Report {
     peak_mib: [u64; 3],
     step_us: Option<u64>,
     /// The slowest refresh of the other user's lease.
-    slowest_refresh: Nanos,
+    slowest_refresh_latency: Nanos,
     violations: Vec<String>,
 }
 
@@ -296,8 +296,8 @@ impl Report {
     }
 
     fn finish(self, global: &Global) -> Result<Exit, CommandError> {
-        let Self { loads: [user, unauthenticated], peak_mib, step_us, slowest_refresh, violations } = self;
-        let refresh_ms = slowest_refresh.0 / 1_000_000;
+        let Self { loads: [user, unauthenticated], peak_mib, step_us, slowest_refresh_latency, violations } = self;
+        let refresh_ms = slowest_refresh_latency.0 / 1_000_000;
         if global.output == Some(Format::Json) {
             print_line(json!({
                 "user_batches": user.batches, "user_successes": user.successes,

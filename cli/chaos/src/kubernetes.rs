@@ -138,7 +138,7 @@ impl ApiServer {
                     pods[pod] = self.new_object(POD);
                     self.put(&mut pods[pod], 0)?;
                 }
-                _ => self.put_event()?,
+                _ => self.put_kubernetes_event()?,
             }
             due = started_at + WRITE_INTERVAL;
         }
@@ -183,7 +183,7 @@ impl ApiServer {
 
     /// Writes an event. It lives for two compaction intervals instead of an hour, so that the amount of data soon
     /// becomes steady.
-    fn put_event(&mut self) -> Result<(), String> {
+    fn put_kubernetes_event(&mut self) -> Result<(), String> {
         if self.event_lease.1 <= self.clock.now() {
             let ttl = self.compaction_interval.times(2) + REQUEST_TIMEOUT;
             let request = LeaseGrantRequest { ttl: (ttl.0 / Nanos::secs(1).0).cast_signed(), id: 0 };

@@ -15,7 +15,7 @@ use std::{
 
 /// Each client picks its first endpoint at random, so at least one of this many calls almost surely reaches the victim.
 const CALL_COUNT: usize = 8;
-/// Over this link, the backlog of [`write_backlog`] takes three minutes.
+/// Over this link, the backlog of [`ClusterWithVictim::write_backlog`] takes three minutes.
 const SLOW_LINK: LinkConditions = LinkConditions {
     delivery: Delivery::Pass,
     delay: iosdb_core::Nanos::ZERO,

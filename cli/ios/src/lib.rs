@@ -78,7 +78,8 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     }
     package::adopt_variables(&global, &mut command)?;
     start_tls(&mut global, &mut command)?;
-    let credentials = if command.as_ref().is_none_or(Command::may_connect) { global.login.apply()? } else { None };
+    let credentials =
+        if command.as_ref().is_none_or(Command::may_connect) { global.login.install_credentials()? } else { None };
     let Some(command) = command else { return repl::run(&global) };
     if global.read.is_some() && !command.accepts_read_mode() {
         return Err(CommandError::new(

@@ -48,7 +48,7 @@ pub(crate) struct Compactor {
     /// Periodic samples of the member's revision, oldest first. Only the first sample can be older than the retention
     /// time.
     samples: VecDeque<(Time, Revision)>,
-    next_check: Time,
+    next_check_at: Time,
     /// The cause of the compaction in flight. At most one is in flight at a time.
     in_flight_cause: Option<CompactionCause>,
     /// End of the backoff after a failed compaction, which prevents a tight retry loop.
@@ -59,13 +59,13 @@ pub(crate) struct Compactor {
 
 impl Compactor {
     pub fn new(retention: Retention) -> Self {
-        let next_check = Time::ZERO;
+        let next_check_at = Time::ZERO;
         let retry_at = Time::ZERO;
-        Self { retention, samples: VecDeque::new(), next_check, in_flight_cause: None, retry_at, counts: [0; 2] }
+        Self { retention, samples: VecDeque::new(), next_check_at, in_flight_cause: None, retry_at, counts: [0; 2] }
     }
 
     pub fn deadline(&self) -> Time {
-        self.next_check
+        self.next_check_at
     }
 
     pub fn count(&self, cause: CompactionCause) -> u64 {
@@ -74,7 +74,7 @@ impl Compactor {
 
     /// Returns the revision to compact to, if a compaction is due. The caller must then call [`Compactor::finish`].
     pub fn check(&mut self, now: Time, member: &MemberStatus) -> Option<Revision> {
-        self.next_check = now + CHECK_INTERVAL;
+        self.next_check_at = now + CHECK_INTERVAL;
         let expired = self.sample(now, member.status.revision);
         if self.in_flight_cause.is_some()
             || now < self.retry_at

@@ -46,7 +46,7 @@ pub(crate) struct Connection {
     pub is_confidential: bool,
     /// Bytes in the connection's buffers after the last iteration of the gateway.
     pub memory: usize,
-    /// Whether the connection is queued for [`Protocol::convert`].
+    /// Whether the connection is queued for [`Protocol::convert_messages`].
     pub waits_for_conversion: bool,
     /// Whether the connection is queued for [`Connection::advance`], because it is unauthenticated.
     pub waits_to_advance: bool,

@@ -698,7 +698,7 @@ impl Gateway {
     /// Advances connections and calls, up to [`Limits::work_per_turn`]. See also [`Gateway::is_active`].
     pub fn run_iteration(&mut self, now: Time, member: MemberStatus) {
         let was_started = self.calls.has_member_started();
-        self.calls.update(now, member);
+        self.calls.advance_time_and_status(now, member);
         // The member has entered quarantine. Close its connections, because a client's load balancer skips a member
         // only if it has no connection to it.
         if was_started && !self.calls.has_member_started() {

@@ -2,7 +2,8 @@
 //! The leader checks the names in a command against them, so that no member gets a command that it cannot decode.
 //!
 //! A name is represented by a hash of its path, such as `Push`, `priority`. So a string in a command is not mistaken
-//! for a variant. A field is not checked while it is [empty](Content), because a binary that lacks the field drops it.
+//! for a variant. A field is not checked while it is [empty](ValueKind), because a binary that lacks the field drops
+//! it.
 //!
 //! Some names of a type cannot be discovered: those inside a map, after the first struct or enum of a tuple, deep
 //! inside a recursive type, or behind serde's `tag`, `untagged` and `flatten`.

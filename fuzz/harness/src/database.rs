@@ -61,7 +61,7 @@ fn run_length_decode(input: &[u8]) -> Vec<u8> {
     [file, vec![0; 4096]].concat()
 }
 
-/// The inverse of [`expand`].
+/// The inverse of [`run_length_decode`].
 fn run_length_encode(mut file: &[u8]) -> Vec<u8> {
     let mut input = Vec::new();
     while let Some(&byte) = file.first() {

@@ -139,7 +139,7 @@ fn run_disk_operations(journal: &mut Journal, directory: &mut Directory) {
     panic!("the journal never becomes idle");
 }
 
-/// Limit on the rounds of disk operations in `settle`. Opening a full directory takes far fewer.
+/// Limit on the rounds of disk operations in `run_disk_operations`. Opening a full directory takes far fewer.
 const DISK_ROUNDS_MAX: usize = 1000;
 const NODE: NodeId = NodeId(0);
 

@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 /// Polls the members, makes a test commit, and returns the results with their diagnostics.
 pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Diagnostic>), ConfigError> {
     let health = ClusterHealth::check(cluster)?;
-    let quorum_loss = if health.commit.is_err() { lost_quorum(cluster, &health.members) } else { None };
-    let diagnostics = all_diagnostics(&health.members, &health.commit, quorum_loss);
+    let quorum_loss = if health.test_commit_latency.is_err() { lost_quorum(cluster, &health.members) } else { None };
+    let diagnostics = all_diagnostics(&health.members, &health.test_commit_latency, quorum_loss);
     Ok((health, diagnostics))
 }
 
@@ -30,15 +30,15 @@ pub fn console_diagnostics(overview: &Overview) -> Vec<Value> {
     let members = from_overview(overview);
     let has_leader =
         statuses(&members).any(|status| status.leader.is_some_and(|leader_id| status.reachable.contains(&leader_id)));
-    let commit = if has_leader { Ok(Nanos::ZERO) } else { Err(no_leader_error(&members)) };
-    all_diagnostics(&members, &commit, None).iter().map(|diagnostic| to_json(diagnostic, &members)).collect()
+    let commit_latency = if has_leader { Ok(Nanos::ZERO) } else { Err(no_leader_error(&members)) };
+    all_diagnostics(&members, &commit_latency, None).iter().map(|diagnostic| to_json(diagnostic, &members)).collect()
 }
 
 /// All diagnostics in order: a failed test commit, other current problems, then warnings. `quorum_loss` is the
 /// diagnostic for a permanently lost quorum, if there is one.
 fn all_diagnostics(
     members: &[PolledMember],
-    commit: &Result<Nanos, TestCommitError>,
+    commit_latency: &Result<Nanos, TestCommitError>,
     quorum_loss: Option<Diagnostic>,
 ) -> Vec<Diagnostic> {
     let is_taken_over = leader(members).is_none()
@@ -56,10 +56,10 @@ fn all_diagnostics(
         let hint = "it can join once the cluster has a leader".into();
         *diagnostic = Diagnostic::new(diagnostic.name, diagnostic.member, diagnostic.description.clone(), hint);
     }
-    let commit_error = commit.as_ref().err().filter(|_| !is_taken_over);
+    let commit_error = commit_latency.as_ref().err().filter(|_| !is_taken_over);
     let no_commit = quorum_loss.or_else(|| commit_error.map(|error| no_commit_diagnostic(members, error)));
     let fragility =
-        ClusterSurvival::of(members).filter(|_| commit.is_ok()).and_then(|situation| situation.diagnostic());
+        ClusterSurvival::of(members).filter(|_| commit_latency.is_ok()).and_then(|situation| situation.diagnostic());
     let mut diagnostics: Vec<Diagnostic> = no_commit.into_iter().chain(member_diagnostics).chain(fragility).collect();
     diagnostics.sort_by_key(|diagnostic| !diagnostic.is_current);
     diagnostics
@@ -93,9 +93,9 @@ fn no_commit_diagnostic(members: &[PolledMember], error: &TestCommitError) -> Di
 pub fn summary(
     diagnostics: &[Diagnostic],
     members: &[PolledMember],
-    commit: &Result<Nanos, TestCommitError>,
+    commit_latency: &Result<Nanos, TestCommitError>,
 ) -> String {
-    let cluster_state = match (leader(members), commit) {
+    let cluster_state = match (leader(members), commit_latency) {
         (Some(leader), Ok(latency)) => {
             format!("{} leads, and a commit took {}", leader.name(), format_duration(*latency))
         }
@@ -141,11 +141,11 @@ mod tests {
     #[test]
     fn current_problems_come_first() {
         let members = [member(0, |report| report.host.is_durable = false), unresponsive_member(1)];
-        let commit =
+        let commit_latency =
             Err(TestCommitError::Leader { leader: "n0".to_owned(), error: iosdb_engine_client::MemberError::TimedOut });
-        let diagnostics = all_diagnostics(&members, &commit, None);
+        let diagnostics = all_diagnostics(&members, &commit_latency, None);
         let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members) + "\n").collect();
-        text.push_str(&(summary(&diagnostics, &members, &commit) + "\n"));
+        text.push_str(&(summary(&diagnostics, &members, &commit_latency) + "\n"));
         expect![[r#"
             error    cluster: new writes cannot be committed: n0, the leader, does not answer: timed out
                      start the stopped members below until a quorum runs
@@ -193,17 +193,20 @@ mod tests {
     #[test]
     fn unreachable_cluster_reports_only_member_down() {
         let members = [unresponsive_member(0)];
-        let commit = Err(TestCommitError::NoResponse);
-        let diagnostics = all_diagnostics(&members, &commit, None);
+        let commit_latency = Err(TestCommitError::NoResponse);
+        let diagnostics = all_diagnostics(&members, &commit_latency, None);
         assert!(diagnostics.iter().all(|diagnostic| diagnostic.name == MEMBER_DOWN), "{diagnostics:?}");
-        assert_eq!(summary(&diagnostics, &members, &commit), "2 problems found; members asked: 1; no member answers");
+        assert_eq!(
+            summary(&diagnostics, &members, &commit_latency),
+            "2 problems found; members asked: 1; no member answers"
+        );
     }
 
     #[test]
     fn a_healthy_cluster_is_summarized_in_one_sentence() {
         let members = [member(0, |_| ()), member(1, |_| ())];
-        let commit = Ok(Nanos::millis(1));
-        let text = summary(&all_diagnostics(&members, &commit, None), &members, &commit);
+        let commit_latency = Ok(Nanos::millis(1));
+        let text = summary(&all_diagnostics(&members, &commit_latency, None), &members, &commit_latency);
         assert_eq!(text, "no problems found; members asked: 2; n0 leads, and a commit took 1.0ms");
     }
 }

@@ -119,7 +119,7 @@ pub enum TestCommitError {
 pub struct ClusterHealth {
     pub members: Vec<PolledMember>,
     /// Duration of the commit, or why it failed.
-    pub commit: Result<Nanos, TestCommitError>,
+    pub test_commit_latency: Result<Nanos, TestCommitError>,
 }
 
 impl ClusterHealth {
@@ -133,14 +133,15 @@ impl ClusterHealth {
             // Waiting for a hung member may have used up the timeout, so the test commit has a minimum timeout of its
             // own.
             let time_left = deadline.since(clock.now());
-            let commit = test_commit(cluster, &members, time_left.max(cluster.timeout.min(CHECK_TIMEOUT_MIN)));
-            if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
+            let test_commit_latency =
+                test_commit(cluster, &members, time_left.max(cluster.timeout.min(CHECK_TIMEOUT_MIN)));
+            if test_commit_latency.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
                 // The reports predate the commit and may still show no leader although the election has ended. So the
                 // reports are fetched again.
-                return Ok(Self { members: query_all(cluster)?, commit });
+                return Ok(Self { members: query_all(cluster)?, test_commit_latency });
             }
-            if commit.is_ok() || clock.now() >= deadline || have_permanent_errors(&members) {
-                return Ok(Self { members, commit });
+            if test_commit_latency.is_ok() || clock.now() >= deadline || have_permanent_errors(&members) {
+                return Ok(Self { members, test_commit_latency });
             }
             pause(RETRY_INTERVAL.min(until(clock.now(), deadline)));
         }
@@ -191,8 +192,8 @@ impl ClusterHealth {
         let cluster = HealthLine {
             name: "cluster".to_owned(),
             address: None,
-            latency: self.commit.as_ref().ok().copied(),
-            problem: self.commit.as_ref().err().map(ToString::to_string),
+            latency: self.test_commit_latency.as_ref().ok().copied(),
+            problem: self.test_commit_latency.as_ref().err().map(ToString::to_string),
         };
         members.chain([cluster]).collect()
     }
@@ -302,7 +303,7 @@ mod tests {
     #[test]
     fn each_line_shows_a_member_and_why_it_is_unhealthy() {
         let members = vec![member(0, |_| ()), unresponsive_member(1)];
-        let health = ClusterHealth { members, commit: Ok(Nanos::micros(1200)) };
+        let health = ClusterHealth { members, test_commit_latency: Ok(Nanos::micros(1200)) };
         let lines: Vec<String> = health.lines().iter().map(HealthLine::to_line).collect();
         assert_eq!(lines[0], "n0 127.0.0.1:8080 healthy took=1.0ms");
         assert!(
@@ -315,7 +316,10 @@ mod tests {
     #[test]
     fn a_member_is_healthy_only_once_it_has_caught_up() {
         let applied_up_to = |applied| member(1, |report| report.status.applied = Index(applied));
-        let health = ClusterHealth { members: vec![member(0, |_| ()), applied_up_to(3)], commit: Ok(Nanos::millis(1)) };
+        let health = ClusterHealth {
+            members: vec![member(0, |_| ()), applied_up_to(3)],
+            test_commit_latency: Ok(Nanos::millis(1)),
+        };
         let problem = |responses: Vec<PolledMember>| {
             let mut lines = health.lines();
             let mut rounds = 0..responses.len();

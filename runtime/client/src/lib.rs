@@ -1,20 +1,19 @@
 //! The Rust client of Ios: keys, transactions, watches, leases, locks and elections.
 //!
-//! ```no_run
-//! use iosdb_client::{Operation, Store, Transaction};
+//! ```
+//! use iosdb_client::{Operation, Store, StoreError, Transaction};
 //! use std::time::Duration;
 //!
-//! let store = Store::new(["10.0.0.1:7200"], Duration::from_secs(5))?;
-//! store.put("greeting", "hello")?;
+//! pub fn publish_report(endpoint: &str) -> Result<(), StoreError> {
+//!     let store = Store::new([endpoint], Duration::from_secs(10))?;
+//!     store.put("greeting", "hello")?;
 //!
-//! let lock = store.lock("report").acquire()?;
-//! let write = Transaction::new().when(lock.condition()).then(Operation::put("report", "42 sold"));
-//! assert!(store.commit(&write)?.succeeded, "the lock was lost, so nothing was written");
-//!
-//! for change in store.watch("config/")? {
-//!     println!("{:?}", change?);
+//!     // The write takes effect only if this client still holds the lock.
+//!     let lock = store.lock("report-lock").acquire()?;
+//!     let write = Transaction::new().when(lock.condition()).then(Operation::put("report", "42 sold"));
+//!     assert!(store.commit(&write)?.succeeded, "the lock was lost, so nothing was written");
+//!     Ok(())
 //! }
-//! # Ok::<(), iosdb_client::StoreError>(())
 //! ```
 //!
 //! | type | use |

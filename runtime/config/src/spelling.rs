@@ -3,8 +3,8 @@
 /// Only this many characters of a word are compared, so that the cost is bounded for any input.
 const COMPARED_CHARS_MAX: usize = 64;
 
-/// The known name that is most similar to `word`, ignoring case. `None` if no name is close enough: the edit distance
-/// may be at most a third of the word's length, or 1 for a short word.
+/// The known name that is most similar to `misspelled`, ignoring case. `None` if no name is close enough: the edit
+/// distance may be at most a third of the word's length, or 1 for a short word.
 pub fn closest_name<'k>(misspelled: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let distance_max = (misspelled.chars().count() / 3).max(1);
     let compared = |text: &str| String::from_iter(text.chars().flat_map(char::to_lowercase).take(COMPARED_CHARS_MAX));

@@ -33,7 +33,7 @@ pub struct Client<M> {
     /// Set when the member that owns this client has stopped. It holds an error, unless the member was stopped on
     /// request or removed from the cluster.
     pub(crate) exit_result: Arc<OnceLock<Result<(), String>>>,
-    /// Closes after `end` is set. `None` outside a member.
+    /// Closes after `exit_result` is set. `None` outside a member.
     pub(crate) running: Option<Arc<Monitor<()>>>,
     machine: PhantomData<fn() -> M>,
 }
@@ -154,7 +154,7 @@ impl<M: StateMachine> Client<M> {
         let mut call = pin!(call);
         let mut stop = pin!(running.closed());
         poll_fn(|context| match stop.as_mut().poll(context) {
-            Poll::Ready(()) => Poll::Ready(Err(self.check_running().expect_err("`end` is set first"))),
+            Poll::Ready(()) => Poll::Ready(Err(self.check_running().expect_err("`exit_result` is set first"))),
             Poll::Pending => call.as_mut().poll(context),
         })
         .await

@@ -51,11 +51,14 @@ mod diagram;
 mod failover;
 mod generator;
 mod guard;
+#[warn(missing_docs)]
 mod oracle;
 mod oracles;
+#[warn(missing_docs)]
 mod outcome;
 mod rate;
 mod scenario;
+#[warn(missing_docs)]
 mod shrink;
 #[warn(missing_docs)]
 mod simulation;

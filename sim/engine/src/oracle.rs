@@ -106,8 +106,8 @@ oracles! {
     /// A native client completes each operation by its deadline, sends requests only to members whose identity it has
     /// checked, and backs off after a failure or a rejection. It does not refresh, abandon or close its session early.
     Client = "client", "A client keeps its deadlines, and backs off after a failure.",
-    /// `Layout::impact` correctly predicts whether the cluster stays available without the zone, and whether a recovery
-    /// from the other disks keeps every write.
+    /// `Layout::impact_of_losing` correctly predicts whether the cluster stays available without the zone, and whether
+    /// a recovery from the other disks keeps every write.
     Survival = "survival", "The loss of a zone does what `ios quorum` says.",
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.

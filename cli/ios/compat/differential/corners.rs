@@ -23,6 +23,8 @@ use std::mem;
 const REQUEST_BYTES_MAX: usize = 3 << 19;
 /// The largest gRPC message that etcd accepts by default: 2 MiB.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
+/// The ID of a lease that does not expire during the test. `check_large_revision` revokes it.
+const LONG_LEASE: i64 = 10;
 
 fn put(key: &str, value_length: usize) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: vec![b'v'; value_length].into(), ..Default::default() }
@@ -120,7 +122,7 @@ impl Comparison {
             }
             self.assert_same(&request, &granted[0], &granted[1]);
         }
-        self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 5000, id: 10 });
+        self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 5000, id: LONG_LEASE });
         self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 4000, id: 11 });
         self.compare_leases();
         self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 4, id: 12 });
@@ -174,9 +176,11 @@ impl Comparison {
     pub fn check_large_revision(&mut self) {
         self.await_and_compare_events();
         self.watches.clone().into_iter().filter(|id| *id != 0).for_each(|id| self.cancel_watch(id));
-        (0..12).for_each(|number| self.put(&PutRequest { lease: 10, ..put(&format!("large/{number}"), 600_000) }));
+        for number in 0..12 {
+            self.put(&PutRequest { lease: LONG_LEASE, ..put(&format!("large/{number}"), 600_000) });
+        }
         self.create_watch(&WatchCreateRequest { fragment: true, key: Bytes::from("large/"), ..watch_all(0) });
-        self.call_expecting_equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: 10 });
+        self.call_expecting_equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: LONG_LEASE });
         self.await_and_compare_events();
     }
 }

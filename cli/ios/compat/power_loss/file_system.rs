@@ -61,7 +61,7 @@ pub struct FileSystem {
 }
 
 impl FileSystem {
-    pub fn apply(&mut self, inode: Inode, effect: &Effect, survival: Survival) {
+    pub fn apply_effect(&mut self, inode: Inode, effect: &Effect, survival: Survival) {
         match (effect, survival) {
             (_, Survival::Lost) => {}
             (Effect::Link { name, target, old }, _) => {

@@ -2,7 +2,7 @@
 //! again must then succeed.
 //!
 //! Every resulting state is checked inside the test process. The real command is slower, so it runs again on only one
-//! state of each [`outline`].
+//! state of each [`startup_fingerprint`].
 
 use super::{
     COMMAND_SUCCEEDED, DATA_DIRECTORY, Machine, SMALL_JOURNAL_SETTINGS, assert_safe, assert_safe_with_kills,

@@ -209,7 +209,7 @@ impl Recording {
     }
 
     fn push(&mut self, call: &SystemCall, path: &Path, inode: Inode, effect: Effect) -> &mut Change {
-        self.page_cache.apply(inode, &effect, Survival::Kept);
+        self.page_cache.apply_effect(inode, &effect, Survival::Kept);
         let thread = call.thread;
         let description = format!("{} {}", call.name, path.display());
         self.changes.push(Change {
@@ -275,7 +275,7 @@ impl Recording {
     fn state_at(&self, position: usize, survivals: &BTreeMap<usize, Survival>) -> FileSystem {
         let mut state = FileSystem::default();
         for (index, change) in self.changes.iter().enumerate().filter(|(_, change)| change.made_at < position) {
-            state.apply(change.inode, &change.effect, survivals.get(&index).copied().unwrap_or(Survival::Kept));
+            state.apply_effect(change.inode, &change.effect, survivals.get(&index).copied().unwrap_or(Survival::Kept));
         }
         state
     }

@@ -19,7 +19,7 @@ pub fn run(root: Command, directory: &Path) -> Result<Exit, CommandError> {
 
 fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
     // `clap_mangen` omits the `before_help` text, and would join the lines of the `after_help` text. So both texts are
-    // rendered by the function `section` below.
+    // rendered by the function `render_section` below.
     let plain = command.clone().after_help(None::<&str>).after_long_help(None::<&str>);
     let man = Man::new(plain).source(concat!("ios ", env!("CARGO_PKG_VERSION")));
     let mut page = Vec::new();

@@ -129,7 +129,7 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         MemberCommand::Reserve(reserve) => (reserve.to_edit(global, &operator.membership()?)?, false),
         MemberCommand::Add { members, placement, force } => {
             let edit = Edit { add: members.ids(), ..members.to_edit() };
-            (placement.apply(global, &operator.membership_for(&edit)?, edit)?, force)
+            (placement.place_added_members(global, &operator.membership_for(&edit)?, edit)?, force)
         }
         MemberCommand::Set(set) => (set.to_edit(&operator.membership()?)?, false),
         MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.to_edit() }, false),

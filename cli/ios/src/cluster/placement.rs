@@ -72,7 +72,12 @@ impl NewPlacement {
     }
 
     /// Sets the role and the zone of the members that `edit` adds. Those that are already members stay as they are.
-    pub fn apply(&self, global: &Global, membership: &Membership, mut edit: Edit) -> Result<Edit, CommandError> {
+    pub fn place_added_members(
+        &self,
+        global: &Global,
+        membership: &Membership,
+        mut edit: Edit,
+    ) -> Result<Edit, CommandError> {
         for id in edit.add.iter().filter(|id| !membership.voters.contains_key(id)) {
             edit.roles.insert(id, self.role(global, membership, id)?);
             edit.moves.extend(self.zone.as_deref().map(|zone| (id, addresses_in_zone(zone))));

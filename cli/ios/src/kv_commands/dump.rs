@@ -446,7 +446,7 @@ struct Import<'c> {
     deleted_keys: u64,
     /// The number of keys that were left alone because they belong to a live lease.
     skipped_leased_keys: u64,
-    /// Whether the results of a request were lost, so that `written` may be too low.
+    /// Whether the results of a request were lost, so that `written_keys` may be too low.
     has_lost_results: bool,
     /// The store's revision after the latest write.
     revision: Revision,

@@ -15,7 +15,7 @@ use iosdb_core::Nanos;
 /// The key prefix for records of successful runs. The records must be outside the lock's prefix `NAME/`, because every
 /// key there counts as a holder of the lock.
 const RECORD_PREFIX: &[u8] = b".ios/once-per/";
-/// A period's lease is shorter than the period by 10%, but by no more than this (see [`ttl`]).
+/// A period's lease is shorter than the period by 10%, but by no more than this (see [`period_lease_ttl`]).
 const TOLERANCE_MAX: Nanos = Nanos::secs(600);
 
 /// A period in which the command has not succeeded yet.

@@ -14,7 +14,7 @@ use iosdb_admin::{
 use serde_json::Value;
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
-    let (ClusterHealth { members, commit }, diagnostics) = check(&global.cluster())?;
+    let (ClusterHealth { members, test_commit_latency }, diagnostics) = check(&global.cluster())?;
     super::check_access(&members)?;
     super::report_relayed_members(global, &members)?;
     match global.output.unwrap_or(Format::Table) {
@@ -27,10 +27,10 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
             let remarks = ClusterSurvival::of(&members).map(|survival| survival.notes()).unwrap_or_default();
             remarks.iter().try_for_each(|remark| print_line(format_args!("note     {remark}; see `ios quorum`")))?;
             last_resorts_section(&diagnostics, &members).into_iter().try_for_each(print_line)?;
-            print_line(summary(&diagnostics, &members, &commit))?;
+            print_line(summary(&diagnostics, &members, &test_commit_latency))?;
         }
     }
-    Ok(if commit.is_err() {
+    Ok(if test_commit_latency.is_err() {
         Exit::Unreachable
     } else if diagnostics.is_empty() {
         Exit::Ok

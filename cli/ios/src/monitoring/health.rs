@@ -23,7 +23,7 @@ pub fn run(global: &Global, wait: Option<Nanos>) -> Result<Exit, CommandError> {
         }
         Format::Simple => lines.iter().try_for_each(|health_line| print_line(health_line.to_line())),
     }?;
-    Ok(if health.commit.is_err() {
+    Ok(if health.test_commit_latency.is_err() {
         Exit::Unreachable
     } else if lines.iter().any(|line| line.problem.is_some()) {
         Exit::Unhealthy

@@ -1,7 +1,7 @@
 //! Client-side TLS for `ios`: the command-line options, and the certificates loaded from them.
 //!
-//! [`start`] stores the certificates globally, so that every client connection of the process uses them, including
-//! connections after a redirect.
+//! [`load_certificates`] stores the certificates globally, so that every client connection of the process uses them,
+//! including connections after a redirect.
 
 use crate::{
     exit::{CommandError, Exit},

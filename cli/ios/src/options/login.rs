@@ -36,7 +36,7 @@ impl LoginOptions {
     }
 
     /// Sets the credentials for all later connections of this process, and returns them.
-    pub fn apply(&mut self) -> Result<Option<Credentials>, CommandError> {
+    pub fn install_credentials(&mut self) -> Result<Option<Credentials>, CommandError> {
         let Some(text) = self.user.as_deref() else { return Ok(None) };
         let (user, password) = match (text.split_once(':'), &self.password) {
             (Some((user, password)), _) => (user, password.to_owned()),
@@ -53,7 +53,8 @@ impl LoginOptions {
         Ok(Some(credentials))
     }
 
-    /// The environment variables that give another `ios` process the same login. Call [`Self::apply`] first.
+    /// The environment variables that give another `ios` process the same login. Call [`Self::install_credentials`]
+    /// first.
     pub fn variables(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let plaintext = self.plaintext_password.then_some("true");
         let all = [

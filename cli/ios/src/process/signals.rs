@@ -40,8 +40,8 @@ pub fn is_ignored(signal: i32) -> bool {
     mask.is_some_and(|mask| (mask >> (signal - 1)) & 1 == 1)
 }
 
-/// Lets [`handle`] receive a signal that was ignored at the start. This is only for running as `etcd`, because scripts
-/// written for etcd expect that.
+/// Lets [`spawn_handler`] receive a signal that was ignored at the start. This is only for running as `etcd`, because
+/// scripts written for etcd expect that.
 pub fn stop_ignoring(signal: i32) -> Result<(), CommandError> {
     if is_ignored(signal) {
         signal_hook::flag::register(signal, Arc::default())

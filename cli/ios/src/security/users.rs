@@ -88,7 +88,7 @@ pub enum RoleCommand {
         #[command(flatten)]
         role: Name,
         /// read, write or readwrite
-        #[arg(value_name = "RIGHT", value_parser = parse_allow)]
+        #[arg(value_name = "RIGHT", value_parser = parse_right)]
         allow: Allow,
         #[command(flatten)]
         keys: KeysArguments,
@@ -209,11 +209,11 @@ fn parse_granted_prefix(text: &str) -> Result<String, &'static str> {
     if text.is_empty() { Err(EMPTY_PREFIX_ERROR) } else { Ok(text.to_owned()) }
 }
 
-const ALLOW_NAMES: [(&str, Allow); 3] =
+const RIGHT_NAMES: [(&str, Allow); 3] =
     [("read", Allow::Read), ("write", Allow::Write), ("readwrite", Allow::ReadWrite)];
 
-fn parse_allow(text: &str) -> Result<Allow, &'static str> {
-    ALLOW_NAMES.iter().find(|(name, _)| *name == text).map(|(_, allow)| *allow).ok_or("choose read, write or readwrite")
+fn parse_right(text: &str) -> Result<Allow, &'static str> {
+    RIGHT_NAMES.iter().find(|(name, _)| *name == text).map(|(_, right)| *right).ok_or("choose read, write or readwrite")
 }
 
 /// The `key` and `end` of a permission that covers `prefix`.
@@ -534,14 +534,14 @@ fn unexpected_reply_error() -> CommandError {
 
 /// A permission in the syntax of `ios role grant`, and as JSON.
 fn describe_permission(Permission { key, end, allow }: &Permission) -> (String, Value) {
-    let access = ALLOW_NAMES.iter().find(|(_, other)| other == allow).expect("`ALLOWS` lists every right").0;
-    let first = key.escape_ascii().to_string();
-    let last = end.escape_ascii().to_string();
+    let right = RIGHT_NAMES.iter().find(|(_, other)| other == allow).expect("`RIGHT_NAMES` lists every right").0;
+    let start_text = key.escape_ascii().to_string();
+    let end_text = end.escape_ascii().to_string();
     let keys = match (&key[..], &end[..]) {
         (b"\0", b"\0") => "--all".to_owned(),
-        (_, b"") => first.clone(),
-        _ if bounds_of_prefix(key).1 == *end => format!("{first} --prefix"),
-        _ => format!("{first} {last}"),
+        (_, b"") => start_text.clone(),
+        _ if bounds_of_prefix(key).1 == *end => format!("{start_text} --prefix"),
+        _ => format!("{start_text} {end_text}"),
     };
-    (format!("{access} {keys}"), json!({ "right": access, "key": first, "end": last }))
+    (format!("{right} {keys}"), json!({ "right": right, "key": start_text, "end": end_text }))
 }

@@ -46,6 +46,7 @@ mod interactive;
 mod json_gateway;
 mod kv_commands;
 mod register;
+mod publish_report;
 mod members;
 mod metrics;
 mod one_endpoint;

@@ -30,6 +30,26 @@ fn rust_example_of_the_readme_runs() {
 }
 
 #[test]
+fn first_example_of_the_client_documentation_runs() {
+    let documentation = include_str!("../../../../runtime/client/src/lib.rs");
+    let first_block = documentation.split("//! ```\n").nth(1).expect("the documentation has an example");
+    let mut example = String::new();
+    for line in first_block.lines() {
+        example += line.strip_prefix("//! ").unwrap_or_default();
+        example += "\n";
+    }
+    assert!(
+        include_str!("publish_report.rs").ends_with(&format!("\n\n{example}")),
+        "publish_report.rs has the example"
+    );
+
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    crate::publish_report::publish_report(&cluster.client_addresses()[0]).unwrap();
+    assert_eq!(cluster.ios(&["get", "report"]).trim_end(), "42 sold");
+}
+
+#[test]
 fn store_page_transcripts_match() {
     check_transcripts(STORE_PAGE);
 }

@@ -235,7 +235,7 @@ impl Call {
         poll_fn(|_| if self.check_or_set_timer(end) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Whether `at` has passed. If not, sets a timer that polls this call at that time.
+    /// Whether `due_at` has passed. If not, sets a timer that polls this call at that time.
     pub(super) fn check_or_set_timer(&self, due_at: Time) -> bool {
         let mut shared = self.shared.borrow_mut();
         let is_due = shared.now >= due_at;

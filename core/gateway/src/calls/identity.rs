@@ -70,7 +70,7 @@ impl Call {
         self.with_member_status(|member| member.auth)
     }
 
-    /// Authenticates the call with `credentials`, and checks that the caller satisfies `need`.
+    /// Authenticates the call with `credentials`, and checks that the caller satisfies `requirement`.
     pub async fn admit(&mut self, credentials: Option<HeaderValue>, requirement: AuthRequirement) -> Result<(), Error> {
         if let Some(header) = credentials {
             self.caller = self.identify(&header).await?;

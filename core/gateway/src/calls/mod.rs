@@ -85,7 +85,7 @@ pub(crate) struct Calls {
     leader_required: BTreeSet<CallId>,
     leaderless_since: Option<Time>,
     /// The start of the last period of unavailability for which the waiting calls were woken.
-    announced_unavailability: Option<Time>,
+    announced_unavailable_since: Option<Time>,
     pub compactor: Option<Compactor>,
     pub injector: Option<Injector>,
 }
@@ -100,7 +100,7 @@ impl Calls {
             memory: Rc::default(),
             leader_required: BTreeSet::new(),
             leaderless_since: None,
-            announced_unavailability: None,
+            announced_unavailable_since: None,
             compactor: None,
             injector: None,
         }
@@ -197,7 +197,7 @@ impl Calls {
     /// for [`NO_LEADER_TIMEOUT`], the streaming calls that require a leader are ended. Unary calls continue: they might
     /// have written something, and ending them with the error `no leader` would tell the client that nothing was
     /// written.
-    pub fn update(&mut self, now: Time, member: MemberStatus) {
+    pub fn advance_time_and_status(&mut self, now: Time, member: MemberStatus) {
         let has_leader = member.status.leader.is_some();
         let is_auth_enabled = member.auth.is_enabled;
         let compaction = self.compactor.as_mut().and_then(|compactor| compactor.check(now, &member));
@@ -221,7 +221,7 @@ impl Calls {
         drop(shared);
         due.into_iter().for_each(|(_, call)| self.wake(call));
         if self.unavailability_wakeup().is_some_and(|due| due <= now) {
-            self.announced_unavailability = self.unavailable_since();
+            self.announced_unavailable_since = self.unavailable_since();
             self.wake_all();
         }
         if has_leader {
@@ -242,7 +242,7 @@ impl Calls {
     /// sets its own timer for its [rejection](unavailable).
     fn unavailability_wakeup(&self) -> Option<Time> {
         let since = self.unavailable_since()?;
-        (self.announced_unavailability != Some(since)).then_some(since + unavailable::GO_CLIENT_GRACE)
+        (self.announced_unavailable_since != Some(since)).then_some(since + unavailable::GO_CLIENT_GRACE)
     }
 
     pub fn deadline(&self) -> Option<Time> {

@@ -75,7 +75,7 @@ impl Writer {
                 Some(Record::Entry(_, provenance)) => provenances.extend_from_slice(provenance),
                 _ => other_parts.extend_from_slice(part),
             }
-            record.into_iter().for_each(|record| self.put_record(record));
+            record.into_iter().for_each(|record| self.write_record(record));
             self.parts += 1;
         }
         for (bucket, bytes) in [(IOS_PARTS, other_parts), (IOS_KEYS, provenances)] {
@@ -103,7 +103,7 @@ impl Writer {
         Ok((layout, self.pages.unsent))
     }
 
-    fn put_record(&mut self, record: Record<'_>) {
+    fn write_record(&mut self, record: Record<'_>) {
         match record {
             Record::Entry(Pair { key, value, metadata }, _) => {
                 let row = KeyValue {

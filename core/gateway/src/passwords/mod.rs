@@ -165,7 +165,7 @@ pub(crate) struct Passwords {
     /// Wrong passwords, each with its number of failed logins. An entry applies to only one address, so that no other
     /// address can discover a user's old password from a fast rejection.
     wrong_passwords: BTreeMap<(Address, Fingerprint), u64>,
-    /// The keys of `wrong`, oldest first.
+    /// The keys of `wrong_passwords`, oldest first.
     wrong_order: VecDeque<(Address, Fingerprint)>,
     /// The seed for tokens. Every job mixes in entropy, so the seed is random before the first token is issued.
     secret: [u8; 32],

@@ -199,8 +199,9 @@ pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<(), Err
     }
 }
 
-/// Returns the revision after the transaction, and the response without headers. `has_overlap` says whether the
-/// transaction might both put and delete the same key.
+/// Returns the revision after the transaction, and its response. The response has no headers yet, and it is partial
+/// because some of its key-value pairs may still be unread. `has_overlap` says whether the transaction might both put
+/// and delete the same key.
 pub(super) async fn execute_transaction(
     call: &Call,
     transaction: &TxnRequest,

@@ -114,7 +114,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
     loop {
         let deadline = Time::earlier(stream.closed_watches.first().map(|(at, _)| *at), stream.notify_at);
         match call.next_event(deadline).await {
-            CallEvent::Message(message) => stream.handle(decode(message)?).await?,
+            CallEvent::Message(message) => stream.handle_request(decode(message)?).await?,
             // The watches continue after the client's last message. A client of the JSON gateway, for example, sends
             // all its requests at once.
             CallEvent::EndOfMessages => {}
@@ -126,7 +126,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
 }
 
 impl WatchStream<'_> {
-    async fn handle(&mut self, request: WatchRequest) -> Result<(), Error> {
+    async fn handle_request(&mut self, request: WatchRequest) -> Result<(), Error> {
         self.handled_count += 1;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await?,

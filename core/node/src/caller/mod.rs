@@ -50,7 +50,7 @@ pub enum Principal<'a> {
 }
 
 // The tags that begin an encoded principal. `RELAYED` is a bit that is combined with another tag: see
-// `Caller::relayed`.
+// `Caller::as_relayed`.
 const CERTIFIED: u8 = 1;
 const LOGGED_IN: u8 = 2;
 const REJECTED: u8 = 3;

@@ -128,7 +128,7 @@ impl Client {
     pub(super) fn send_ready_operations(&mut self, context: &mut StepContext) {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
-        // The values of `until` and `inquiry` are placeholders, which `extended` replaces.
+        // The values of `until` and `inquiry` are placeholders, which `with_new_timeout` replaces.
         let attempt =
             Attempt { endpoint, connection, sent_at: context.now, until: context.now, inquiry: Inquiry::Sent };
         let attempt = attempt.with_new_timeout(context.now, self.links.timeout(endpoint));

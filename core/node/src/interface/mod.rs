@@ -110,7 +110,7 @@ pub enum Output {
 impl Output {
     /// Reports, for the audit log, that a caller was denied access.
     #[cold]
-    pub(crate) fn put_denial(out: &mut Vec<Output>, caller: CallerRef<'_>, denial: &Denial, request: &str) {
+    pub(crate) fn emit_denial(out: &mut Vec<Output>, caller: CallerRef<'_>, denial: &Denial, request: &str) {
         out.push(Output::Event(NodeEvent::Denied {
             caller: caller.to_caller(),
             denial: denial.clone(),
@@ -125,19 +125,19 @@ impl Output {
     /// written the output. That defeats the CPU's store-to-load forwarding, so the CPU stalls several times for each
     /// request. This function avoids that: the space is reserved first, and the output is built in place.
     #[inline(always)]
-    pub(crate) fn put(out: &mut Vec<Output>, make: impl FnOnce() -> Output) {
+    pub(crate) fn emit_with(out: &mut Vec<Output>, make: impl FnOnce() -> Output) {
         out.extend(core::iter::once_with(make));
     }
 
     /// Appends a trace event.
     #[inline(always)]
-    pub(crate) fn put_event(out: &mut Vec<Output>, node_event: NodeEvent) {
-        Self::put(out, || Output::Event(node_event));
+    pub(crate) fn emit_event(out: &mut Vec<Output>, node_event: NodeEvent) {
+        Self::emit_with(out, || Output::Event(node_event));
     }
 
     /// Emits [`NodeEvent::LimitReached`]. The function is cold, because a node rarely reaches a default limit.
     #[cold]
-    pub(crate) fn put_limit(out: &mut Vec<Output>, limit: Limit) {
+    pub(crate) fn emit_limit_reached(out: &mut Vec<Output>, limit: Limit) {
         out.push(Output::Event(NodeEvent::LimitReached(limit)));
     }
 }

@@ -379,9 +379,9 @@ pub struct Journal {
     /// Whether the driver has reported that nothing can be written.
     is_disk_blocked: bool,
     /// How long the last write to the log or to the identity took.
-    last_sync: Nanos,
+    last_sync_duration: Nanos,
     /// How long the last write to the identity took. That write is small, so it shows the latency, not the throughput.
-    last_identity_sync: Nanos,
+    last_identity_sync_duration: Nanos,
     /// The least time that a write of records or blocks has needed for each KiB. At most [`TIME_PER_KIB`].
     best_time_per_kib: Nanos,
 
@@ -481,8 +481,8 @@ impl Journal {
             next_segment: None,
             disk_full: None,
             is_disk_blocked: false,
-            last_sync: Nanos::ZERO,
-            last_identity_sync: Nanos::ZERO,
+            last_sync_duration: Nanos::ZERO,
+            last_identity_sync_duration: Nanos::ZERO,
             best_time_per_kib: TIME_PER_KIB,
             staged: Vec::new(),
             staged_bytes: 0,
@@ -709,8 +709,8 @@ impl Journal {
             return Err(Fault::Disk { file, error });
         }
         if self.identity.awaits(op) {
-            self.last_sync = now.since(self.identity.waiting_since().unwrap_or(now));
-            self.last_identity_sync = self.last_sync;
+            self.last_sync_duration = now.since(self.identity.waiting_since().unwrap_or(now));
+            self.last_identity_sync_duration = self.last_sync_duration;
             let next_op = self.next_op();
             self.identity.advance(now, next_op, out);
         } else if self.creation.as_ref().is_some_and(|creation| creation.op == op) {
@@ -755,7 +755,7 @@ impl Journal {
     fn seal_deadline(&self) -> Option<Time> {
         // A slow disk gets a longer idle time, because a batch that arrives just after the seal has started must wait a
         // whole sync for it.
-        let idle = self.options.seal_idle.max(Nanos(self.last_sync.0 / 16));
+        let idle = self.options.seal_idle.max(Nanos(self.last_sync_duration.0 / 16));
         self.deferred_since.filter(|_| self.has_deferred_writes()).map(|since| since + idle)
     }
 
@@ -797,7 +797,7 @@ impl Journal {
     pub fn sync_time(&self, now: Time, limit: Nanos) -> Option<Nanos> {
         let lacks_space = self.disk_full.is_some() && matches!(self.stage, WriterStage::Rolling { .. });
         let waited = now.since(self.waiting_since().unwrap_or(now));
-        let last = if self.last_sync <= limit { self.last_sync } else { Nanos::ZERO };
+        let last = if self.last_sync_duration <= limit { self.last_sync_duration } else { Nanos::ZERO };
         (!self.is_blocked() && !lacks_space && waited <= limit).then(|| waited.max(last))
     }
 

@@ -375,7 +375,7 @@ impl Journal {
     /// block takes longer than `fast_sync`.
     pub fn should_gather_blocks(&self, fast_sync: Nanos) -> bool {
         // If blocks are slow only because they wait behind the log, larger writes would take its throughput away.
-        let is_disk_saturated = self.backlog() > 0 && self.last_identity_sync <= fast_sync;
+        let is_disk_saturated = self.backlog() > 0 && self.last_identity_sync_duration <= fast_sync;
         let builder = self.snapshots.builder.as_ref().filter(|_| !is_disk_saturated);
         builder.is_some_and(|builder| {
             builder.staged.len() < builder.pipeline.chunks() && builder.pipeline.base_delay() > Some(fast_sync)
@@ -528,7 +528,7 @@ impl Journal {
     pub fn read_block(&mut self, number: u64, reads_max: usize, out: &mut Vec<Output>) -> bool {
         let Some(meta) = self.snapshots.current.filter(|meta| number < meta.blocks()) else { return false };
         if self.snapshots.reads.len() >= reads_max {
-            Output::put_limit(out, Limit::SnapshotReads);
+            Output::emit_limit_reached(out, Limit::SnapshotReads);
             return false;
         }
         let op = self.next_op();

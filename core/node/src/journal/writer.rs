@@ -404,8 +404,8 @@ impl Journal {
     /// Handles the completion of a round: its records are durable.
     pub(super) fn complete_group_commit(&mut self, now: Time) {
         let round = self.round.take().expect("a round is under way");
-        self.last_sync = now.since(round.since);
-        self.record_write_time(round.bytes as u64, self.last_sync);
+        self.last_sync_duration = now.since(round.since);
+        self.record_write_time(round.bytes as u64, self.last_sync_duration);
         self.sealed = round.sealed_records;
         self.synced += round.records;
         round.slots.iter().for_each(|header| self.segment_mut().push(header));

@@ -169,7 +169,7 @@ pub struct Node<S> {
     history: ConfigurationHistory,
     /// Encodes the snapshot that is being taken, if there is one.
     snapshotter: Option<Snapshotter>,
-    /// While a shutdown waits for its [snapshot](shutdown_snapshot_progress_at): when that snapshot last made progress.
+    /// While a shutdown waits for its [snapshot](last_snapshot): when that snapshot last made progress.
     shutdown_snapshot_progress_at: Option<Time>,
     memory_snapshot: Option<MemorySnapshot>,
     /// The state that is being restored from a peer's snapshot.
@@ -732,7 +732,7 @@ impl<S: Service> Node<S> {
         } else if has_batches && self.is_iteration_long() && self.has_execution_backlog() {
             // Dropping the message is safe, because any message may be lost. Each loop iteration shortens the backlog,
             // and the batches are sent again.
-            Output::put_limit(out, Limit::LogMemoryBytes);
+            Output::emit_limit_reached(out, Limit::LogMemoryBytes);
         } else if let PeerMessage::Clock(reading) = &message
             && self.participates()
             && self.is_linked(from)
@@ -921,7 +921,7 @@ impl<S: Service> Node<S> {
         }
         while self.applied < self.replica.member.log().commit_index() {
             if self.pauses_execution() {
-                return Output::put_limit(out, Limit::WorkPerStep);
+                return Output::emit_limit_reached(out, Limit::WorkPerStep);
             }
             let index = self.applied.next();
             if !self.check_before_execution(index) {

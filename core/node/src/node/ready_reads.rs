@@ -26,9 +26,9 @@ pub(super) struct ReadyReads {
     /// The slow clients, with their deferred reads. A client is slow from when its send buffer is full until the buffer
     /// has drained and no deferred read is left.
     slow_clients: BTreeMap<ConnectionId, SlowClient>,
-    /// Bytes of the reads in `slow`.
+    /// Bytes of the reads in `slow_clients`.
     deferred_bytes: Shares,
-    /// Clients in `slow` whose send buffer has drained. They are served round-robin.
+    /// Clients in `slow_clients` whose send buffer has drained. They are served round-robin.
     drained_clients: VecDeque<ConnectionId>,
 }
 
@@ -90,7 +90,7 @@ impl ReadyReads {
     /// The next read from a slow client whose send buffer has drained.
     pub fn next_slow_client_read(&mut self) -> Option<Read> {
         let connection = self.drained_clients.pop_front()?;
-        let slow = self.slow_clients.get_mut(&connection).expect("a drained client is in `slow`");
+        let slow = self.slow_clients.get_mut(&connection).expect("a drained client is in `slow_clients`");
         let read = slow.reads.pop_front().expect("a drained client has a waiting read");
         slow.bytes -= memory_bytes(&read);
         self.deferred_bytes.subtract(read.tenant(), memory_bytes(&read));
@@ -103,7 +103,7 @@ impl ReadyReads {
     }
 
     fn defer(&mut self, mut read: Read, limits: &Limits) -> Result<(), RejectedRead> {
-        let slow = self.slow_clients.get_mut(&read.connection).expect("both callers have found the client in `slow`");
+        let slow = self.slow_clients.get_mut(&read.connection).expect("the callers pass only slow clients");
         if slow.bytes >= limits.slow_client_bytes {
             return Err(RejectedRead { read, limit: Some(Limit::SlowClientBytes) });
         }

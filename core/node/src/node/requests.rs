@@ -501,7 +501,7 @@ impl<S: Service> Node<S> {
                 Err(rejected) => reject_read(out, &rejected),
             }
             if spent >= self.config.options.limits.work_per_step as Work && !self.ready_reads.is_empty() {
-                return Output::put_limit(out, Limit::WorkPerStep);
+                return Output::emit_limit_reached(out, Limit::WorkPerStep);
             }
         }
     }
@@ -540,7 +540,7 @@ fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request 
 /// Reports a denial for the audit log, and returns the rejection for the client.
 #[cold]
 fn report_denial(out: &mut Vec<Output>, caller: &Caller, denial: Denial, summary: &str) -> Rejection {
-    Output::put_denial(out, caller.borrowed(), &denial, summary);
+    Output::emit_denial(out, caller.borrowed(), &denial, summary);
     Rejection::Denied(denial)
 }
 
@@ -578,7 +578,7 @@ pub(super) fn reply(context: &mut StepContext, latencies: &mut Latencies, waiter
             (RequestKey::Tag(_), CommandResult::Denied(_)) if connection.is_local() => CommandResult::Overloaded,
             (_, result) => result,
         };
-        Output::put(context.out, || Output::Reply { connection, response: response_for(request, result) });
+        Output::emit_with(context.out, || Output::Reply { connection, response: response_for(request, result) });
     }
 }
 

@@ -91,7 +91,7 @@ impl<S: Service> Node<S> {
             .snapshot()
             .is_some_and(|old| old.length > self.config.options.limits.large_snapshot_bytes as u64)
         {
-            Output::put_limit(out, Limit::LargeSnapshotBytes);
+            Output::emit_limit_reached(out, Limit::LargeSnapshotBytes);
         }
         self.replica.catch_up.begin_snapshot(&self.replica.member);
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
@@ -175,7 +175,7 @@ impl<S: Service> Node<S> {
             self.snapshotter = None;
             self.journal.finalize_snapshot();
         } else if added.is_none() {
-            Output::put_limit(out, Limit::SnapshotKeysPerStep);
+            Output::emit_limit_reached(out, Limit::SnapshotKeysPerStep);
         }
     }
 

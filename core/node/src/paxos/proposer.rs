@@ -101,10 +101,10 @@ pub enum ElectionOutcome {
 pub struct Leadership<L> {
     /// The index of the next proposal.
     next_index: Index,
-    /// The digests of the most recent proposals, which end just below `next`. They include every proposal above the
-    /// commit index.
+    /// The digests of the most recent proposals, which end just below `next_index`. They include every proposal above
+    /// the commit index.
     proposed_digests: VecDeque<Digest>,
-    /// The rest of the recovered range, from `next` on.
+    /// The rest of the recovered range, from `next_index` on.
     recovered_batches: VecDeque<RecoveredBatch>,
     /// Whether the recovered range is committed.
     has_recovered: bool,

@@ -326,7 +326,7 @@ fn only_a_leader_of_the_promised_view_or_a_later_one_bounds_a_loss() {
     }
 }
 
-/// Returns n1 of [`chosen`], after it may have lost a record that is newer than its acceptance.
+/// Returns n1 of [`cluster_with_chosen_batch`], after it may have lost a record that is newer than its acceptance.
 fn voter_with_lost_record() -> Voter {
     let [_, n1, _] = cluster_with_chosen_batch();
     n1.restart(|recovered| {

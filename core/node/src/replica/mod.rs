@@ -364,7 +364,7 @@ impl Replica {
                         let incarnation = self.member.incarnation;
                         let to = NodeSet::only(coordinator);
                         let message = || PeerMessage::Accepted { view, index, digest, incarnation };
-                        Output::put(context.out, || Output::Send { to, message: message() });
+                        Output::emit_with(context.out, || Output::Send { to, message: message() });
                     }
                 }
                 Effect::Candidacy(campaign) => self.on_candidacy_durable(context, campaign),

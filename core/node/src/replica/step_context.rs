@@ -28,7 +28,7 @@ impl StepContext<'_> {
     /// Reports a trace event.
     #[inline(always)]
     pub fn emit_event(&mut self, node_event: NodeEvent) {
-        Output::put_event(self.out, node_event);
+        Output::emit_event(self.out, node_event);
     }
 
     /// Reports that an input was ignored, and why.
@@ -40,7 +40,7 @@ impl StepContext<'_> {
     #[inline(always)]
     pub(super) fn report_if_at_limit(&mut self, limit: Limit, is_reached: bool) -> bool {
         if is_reached {
-            Output::put_limit(self.out, limit);
+            Output::emit_limit_reached(self.out, limit);
         }
         is_reached
     }
@@ -58,7 +58,7 @@ impl StepContext<'_> {
     #[inline(always)]
     pub fn send_with(&mut self, to: NodeSet, message: impl FnOnce() -> PeerMessage) {
         if !to.is_empty() {
-            Output::put(self.out, || {
+            Output::emit_with(self.out, || {
                 let message = message();
                 let is_vote = matches!(message, PeerMessage::Promise(_) | PeerMessage::Accepted { .. });
                 assert!(!is_vote, "a vote waits for the disk");

@@ -1,6 +1,6 @@
 //! The cluster that a golden test script drives, and the transcript of what its nodes do.
 
-use super::{backup::Backup, disk::Disk, ledger::Ledger};
+use super::{backup::Backup, batch_registry::BatchRegistry, disk::Disk};
 use bytes::Bytes;
 use iosdb_core::{
     Configuration, ConfigurationSpec, ConnectionId, DataDirectoryId, DiskError, DiskResult, Envelope, Input,
@@ -48,7 +48,7 @@ impl DerefMut for Cluster {
 /// The outputs of the nodes as text, and what the script's client and the checks have learned from those outputs.
 #[derive(Default)]
 pub struct Transcript {
-    pub ledger: Ledger,
+    pub batch_registry: BatchRegistry,
     shows_hellos: bool,
     /// Whether sent messages are left out of the transcript. Set while a script command runs that delivers messages at
     /// once.
@@ -227,13 +227,13 @@ impl Cluster {
 impl StepObserver for Transcript {
     fn observe(&mut self, step: &NodeStep<'_>) {
         let id = step.node;
-        step.outputs.iter().for_each(|output| self.ledger.record_batches(output));
+        step.outputs.iter().for_each(|output| self.batch_registry.record_batches(output));
         for output in step.outputs {
-            let text = self.ledger.replace_digests(&output.to_string());
+            let text = self.batch_registry.replace_digests(&output.to_string());
             match output {
                 Output::Event(event) => {
                     self.lines.push(format!("{id} {text}"));
-                    if let Err(violation) = self.ledger.check(id, event) {
+                    if let Err(violation) = self.batch_registry.check(id, event) {
                         self.violation.get_or_insert(violation);
                     }
                 }

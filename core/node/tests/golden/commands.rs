@@ -86,7 +86,7 @@ pub fn perform(cluster: &mut Cluster, tokens: &[&str]) -> Result<(), String> {
 
 fn run_command(cluster: &mut Cluster, tokens: &[&str]) -> Result<(), String> {
     let name = *tokens.first().ok_or("an empty command")?;
-    let argument = |position: usize| tokens.get(position).copied().ok_or(format!("`{name}` needs more words"));
+    let argument = |position: usize| tokens.get(position).copied().ok_or(format!("`{name}` needs more arguments"));
     let node = || parse_node(argument(1)?);
     match name {
         "elect" => elect(cluster, node()?),
@@ -159,7 +159,7 @@ fn run_command(cluster: &mut Cluster, tokens: &[&str]) -> Result<(), String> {
 
 /// Commands for disks and processes.
 fn run_machine_command(cluster: &mut Cluster, name: &str, tokens: &[&str]) -> Result<(), String> {
-    let argument = |position: usize| tokens.get(position).copied().ok_or(format!("`{name}` needs more words"));
+    let argument = |position: usize| tokens.get(position).copied().ok_or(format!("`{name}` needs more arguments"));
     let id = || parse_node(argument(1)?);
     match name {
         "disk" => {
@@ -359,8 +359,8 @@ fn request(
     let size = |token: &str| number_before(token, "KiB").map(|size| size << 10).or(number_before(token, "B"));
     let expand = |token: &str| size(token).map_or(token.to_string(), |size| "v".repeat(size));
     let expanded = line.split(' ').map(expand).collect::<Vec<_>>().join(" ");
-    let (access, payload) = text::parse_line(&expanded).map_err(|_| format!("`{command}` needs more words"))?;
-    cluster.observer.ledger.record_request(&payload, line);
+    let (access, payload) = text::parse_line(&expanded).map_err(|_| format!("`{command}` needs more arguments"))?;
+    cluster.observer.batch_registry.record_request(&payload, line);
     if access == Access::Read {
         cluster.last_tag += 1;
         let tag = cluster.last_tag;
@@ -467,7 +467,7 @@ fn handle_envelopes(cluster: &mut Cluster, name: &str, tokens: &[&str]) -> Resul
     let mut matching = Vec::new();
     for (position, envelope) in cluster.network.iter().enumerate() {
         let link_matches = from.is_none_or(|from| from == envelope.from) && to.is_none_or(|to| to == envelope.to);
-        let text = cluster.observer.ledger.replace_digests(&envelope.message.to_string());
+        let text = cluster.observer.batch_registry.replace_digests(&envelope.message.to_string());
         let shown: Vec<&str> = text.split_whitespace().collect();
         let kind_matches = pattern.first().is_none_or(|kind| shown.first() == Some(kind));
         if link_matches && kind_matches && pattern.iter().all(|token| shown.contains(token)) {

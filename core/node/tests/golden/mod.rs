@@ -6,8 +6,8 @@
 //! `UPDATE_EXPECT=1 cargo test -p iosdb-core --test nodes` rewrites them; read every changed line before you commit it.
 //!
 //! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks apply even
-//! with `UPDATE_EXPECT=1`: the command `expect` asserts a node's status, and [`ledger`] verifies in every script
-//! that each index has at most one proposed batch per view, and at most one chosen batch.
+//! with `UPDATE_EXPECT=1`: the command `expect` asserts a node's status, and [`batch_registry`] verifies in every
+//! script that each index has at most one proposed batch per view, and at most one chosen batch.
 
 mod backup;
 mod cluster;
@@ -15,7 +15,7 @@ mod commands;
 mod coverage;
 mod disk;
 mod forge;
-mod ledger;
+mod batch_registry;
 mod recover;
 mod script;
 
@@ -53,7 +53,7 @@ fn invalid_script_reports_line_and_error() {
     for (script, expected_error) in [
         ("Nothing.\n\n> elect n0\n", "line 3: the first command must be `cluster`"),
         ("Nothing.\n\n> cluster nodes=3\n> dance n0\n", "line 4: there is no command `dance`"),
-        ("Nothing.\n\n> cluster nodes=3\n> put n0\n", "line 4: `put` needs more words"),
+        ("Nothing.\n\n> cluster nodes=3\n> put n0\n", "line 4: `put` needs more arguments"),
         ("Nothing.\n\n> cluster nodes=3\n> deliver n0>n1 Accept\n", "line 4: no such message is in transit"),
         ("Nothing.\n\n> cluster nodes=3\n> expect n0 leader\n", "line 4: the status line does not satisfy"),
         ("> cluster nodes=3\n", "line 1: a script must start with a sentence that describes it"),

@@ -62,7 +62,7 @@ pub fn recover(cluster: &mut Cluster, arguments: &[&str]) -> Result<(), String> 
 
 fn execute_and_show(cluster: &mut Cluster, recovery: &mut Recovery<Store>) {
     while let Some((index, digest)) = recovery.execute_next() {
-        let text = cluster.observer.ledger.replace_digests(&format!("{index} {digest}"));
+        let text = cluster.observer.batch_registry.replace_digests(&format!("{index} {digest}"));
         cluster.show(text);
     }
     let last = recovery.state().map_or(Index::ZERO, |state| state.applied());

@@ -57,7 +57,7 @@ fn causes_quarantine(cluster: &RamCluster<Store>, incoming: &IncomingHandshake) 
     gate.metadata.quarantine.is_some()
 }
 
-/// Asserts that `call` causes a quarantine, and that each of `changes` alone prevents it.
+/// Asserts that `incoming` causes a quarantine, and that each of `changes` alone prevents it.
 fn assert_needs_all(cluster: &RamCluster<Store>, incoming: &IncomingHandshake, changes: &[Change]) {
     assert!(causes_quarantine(cluster, incoming));
     let common: [Change; 3] = [

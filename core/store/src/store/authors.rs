@@ -151,8 +151,8 @@ impl Authors {
         *id
     }
 
-    /// Adds the name that [`Authors::find`] has just failed to find and has left in `recent`. If the tenant may not
-    /// have another detailed row, finds or adds the tenant's short row instead.
+    /// Adds the name that [`Authors::find`] has just failed to find and has left in `last_lookup`. If the tenant may
+    /// not have another detailed row, finds or adds the tenant's short row instead.
     #[cold]
     fn add(&mut self, [address, user, _]: [&[u8]; 3], rows_max: usize) -> AuthorId {
         let rows_max = rows_max.min((1 << ID_BITS) - usize::from(FIRST_ROW));

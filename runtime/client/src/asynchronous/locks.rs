@@ -251,7 +251,7 @@ struct Reporter(Publisher<Progress>);
 
 impl Reporter {
     fn report(&self, report: Report) {
-        self.0.update(|progress| progress.apply(report));
+        self.0.update(|progress| progress.record_report(report));
     }
 }
 
@@ -292,7 +292,7 @@ pub(super) struct Proclamation {
 }
 
 impl Progress {
-    fn apply(&mut self, report: Report) {
+    fn record_report(&mut self, report: Report) {
         match report {
             Report::Waiting { predecessor } => {
                 self.blocked_by = Some(WhyNotObtained::Busy { predecessor: predecessor.to_vec() })

@@ -14,7 +14,7 @@ const CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
 #[derive(Default)]
 pub(super) struct CertificateChecks {
     /// When to scan the connection table next. `None` while there is no connection with TLS.
-    next_scan: Option<Time>,
+    next_scan_at: Option<Time>,
     /// Connections that the last scan marked for a recheck. Some may be closed already.
     to_recheck: Vec<ConnectionId>,
 }
@@ -22,11 +22,11 @@ pub(super) struct CertificateChecks {
 impl CertificateChecks {
     /// Schedules a scan, unless one is pending. Called for each new TLS connection.
     pub(super) fn start(&mut self, now: Time) {
-        self.next_scan.get_or_insert(now + SCAN_INTERVAL);
+        self.next_scan_at.get_or_insert(now + SCAN_INTERVAL);
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        if self.to_recheck.is_empty() { self.next_scan } else { Some(Time::ZERO) }
+        if self.to_recheck.is_empty() { self.next_scan_at } else { Some(Time::ZERO) }
     }
 }
 
@@ -38,7 +38,7 @@ impl Clients {
         let checks = &mut self.certificate_checks;
         let unix_seconds = unix_seconds();
         if checks.to_recheck.is_empty() {
-            checks.next_scan = None;
+            checks.next_scan_at = None;
             for (id, connection) in self.table.iter_mut() {
                 let Some(tls) = connection.pipe.tls() else { continue };
                 checks.start(now);

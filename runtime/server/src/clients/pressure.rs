@@ -15,7 +15,7 @@ const HEADROOM_BYTES: u64 = 24 << 20;
 
 #[derive(Default)]
 pub(super) struct MemoryPressure {
-    next_sample: Time,
+    next_sample_at: Time,
     /// The resident memory, in bytes, when the clients' memory was last halved. The allocator does not return the freed
     /// memory to the kernel, so only further growth shows that halving was not enough.
     halved_at_resident_bytes: u64,
@@ -25,10 +25,10 @@ impl MemoryPressure {
     /// How many bytes all clients together may keep. `held_bytes` is what they hold now, by the member's own
     /// accounting.
     pub(super) fn allowed_bytes(&mut self, now: Time, held_bytes: usize, limits: &ClientLimits) -> usize {
-        if held_bytes < HELD_BYTES_MIN || now < self.next_sample {
+        if held_bytes < HELD_BYTES_MIN || now < self.next_sample_at {
             return usize::MAX;
         }
-        self.next_sample = now + SAMPLE_INTERVAL;
+        self.next_sample_at = now + SAMPLE_INTERVAL;
         self.allowed_bytes_at(anonymous_bytes(), held_bytes, limits)
     }
 

@@ -160,7 +160,7 @@ pub(super) struct Table {
     monitoring_count: usize,
     /// The idle connections found by the last search. The one that has been silent longest comes last.
     eviction_candidates: Vec<Reverse<(Time, ConnectionId)>>,
-    next_search: Time,
+    next_search_at: Time,
     /// When to check each connection next. For a native connection this can be earlier than its timeout, because each
     /// request extends the timeout.
     deadlines: Deadlines,
@@ -184,7 +184,7 @@ impl Table {
             by_address: Shares::default(),
             monitoring_count: 0,
             eviction_candidates: Vec::new(),
-            next_search: Time::ZERO,
+            next_search_at: Time::ZERO,
             deadlines: Deadlines::default(),
             memory: 0,
             unidentified_memory: 0,
@@ -310,11 +310,11 @@ impl Table {
                 && connection.active_at + EVICT_AFTER <= now
                 && !gateway.is_busy(id)
         };
-        if self.eviction_candidates.is_empty() && self.next_search <= now {
+        if self.eviction_candidates.is_empty() && self.next_search_at <= now {
             let idle = self.iter().filter(|(id, connection)| is_idle(*id, connection));
             self.eviction_candidates = idle.map(|(id, connection)| Reverse((connection.active_at, id))).collect();
             self.eviction_candidates.sort_unstable();
-            self.next_search = now + SEARCH_INTERVAL;
+            self.next_search_at = now + SEARCH_INTERVAL;
         }
         let mut candidates = std::iter::from_fn(|| self.eviction_candidates.pop()).map(|Reverse((_, id))| id);
         candidates.find(|id| self.connections.get(id.0).is_some_and(|connection| is_idle(*id, connection)))

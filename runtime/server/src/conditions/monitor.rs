@@ -22,7 +22,7 @@ pub(super) const STARTUP_CONDITIONS: [&str; 6] =
 const STARTUP_CHECKS: u64 = 60;
 
 pub(crate) struct ConditionMonitor {
-    next_check: Time,
+    next_check_at: Time,
     /// The state of each condition, in the order of [`ALL`].
     states: Vec<ConditionState>,
     /// The total rejection counts at the most recent checks, oldest first.
@@ -44,12 +44,12 @@ impl ConditionMonitor {
         let state =
             |_| ConditionState { consecutive_checks: 0, is_logged: false, limiter: LogLimiter::with_burst(LOG_BURST) };
         let rejections = [Rejections::default()].into();
-        Self { next_check: Time::ZERO, states: ALL.iter().map(state).collect(), rejections, commit_wait_start: None }
+        Self { next_check_at: Time::ZERO, states: ALL.iter().map(state).collect(), rejections, commit_wait_start: None }
     }
 
     /// When [`ConditionMonitor::check`] is due.
     pub(crate) fn deadline(&self) -> Time {
-        self.next_check
+        self.next_check_at
     }
 
     /// Makes a check due at once. That check logs `condition` without waiting for a second check to confirm it. Call
@@ -58,7 +58,7 @@ impl ConditionMonitor {
         let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
         if let Some((_, state)) = found.filter(|(_, state)| state.consecutive_checks < 2) {
             state.consecutive_checks = 1;
-            self.next_check = Time::ZERO;
+            self.next_check_at = Time::ZERO;
         }
     }
 
@@ -79,7 +79,7 @@ impl ConditionMonitor {
 
     /// Checks all conditions. `total` counts the rejections since the member started.
     pub(crate) fn check(&mut self, now: Time, report: &Report, total: Rejections) {
-        self.next_check = now + CHECK_INTERVAL;
+        self.next_check_at = now + CHECK_INTERVAL;
         if self.rejections.len() > RECENT_CHECKS {
             self.rejections.pop_front();
         }

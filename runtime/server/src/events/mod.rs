@@ -45,7 +45,7 @@ pub(crate) struct EventLog {
     membership: Membership,
     /// When each recorded condition began.
     conditions: BTreeMap<&'static str, Time>,
-    next_check: Option<Time>,
+    next_check_at: Option<Time>,
     /// Links or members may have changed since the last [`EventLog::observe_node`].
     pub(crate) is_outdated: bool,
 }
@@ -87,7 +87,7 @@ impl EventLog {
             quorum_lost_at: None,
             membership,
             conditions,
-            next_check: None,
+            next_check_at: None,
             is_outdated: false,
         };
         log.record("start", level, format!("started version {VERSION}{after}"));
@@ -130,7 +130,7 @@ impl EventLog {
 
     /// Call this after each check of `monitor`.
     pub(crate) fn check(&mut self, now: Time, monitor: &ConditionMonitor, report: &Report) {
-        let delay = self.next_check.replace(monitor.deadline()).map_or(Nanos::ZERO, |due| now.since(due));
+        let delay = self.next_check_at.replace(monitor.deadline()).map_or(Nanos::ZERO, |due| now.since(due));
         if delay >= REPORTED_WAIT_MIN {
             let text =
                 format!("did not run for {}: it was suspended, or short of processor or memory", format_rounded(delay));

@@ -34,11 +34,11 @@ pub(super) struct Admission {
     members: BTreeMap<NodeId, String>,
     /// The addresses that recent membership changes have removed.
     former_addresses: BTreeSet<(NodeId, String)>,
-    /// When `former` is cleared. `None` until the change is complete.
+    /// When `former_addresses` is cleared. `None` until the change is complete.
     grace_ends_at: Option<Time>,
     is_changing: bool,
     /// Becomes true, and stays true, once this member is caught up while no membership change is in progress.
-    /// From then on the member sees every change, so `former` gets every removed address.
+    /// From then on the member sees every change, so `former_addresses` gets every removed address.
     has_settled: bool,
     pub(super) is_catching_up: bool,
     /// The hosts from the setting `admit_hosts`. They may claim any id.

@@ -70,7 +70,7 @@ pub(super) enum Inclusion {
     LeftOut,
 }
 
-/// The inclusion of a weakened operation: `Unknown` if it may have changed the store, otherwise `Out`.
+/// The inclusion of a weakened operation: `Unknown` if it may have changed the store, otherwise `LeftOut`.
 fn weakened_inclusion(operation: &Operation) -> Inclusion {
     match &operation.outcome {
         Outcome::Done { answers: replies, .. }

@@ -126,7 +126,7 @@ fn compare_layers(seeds: u64) {
         let is_mutated = rng.chance_in_percent(60);
         if is_mutated {
             let mutation = MUTATIONS[rng.below(MUTATIONS.len())];
-            let _ = mutation.apply(&mut sample, &mut rng);
+            let _ = mutation.falsify(&mut sample, &mut rng);
         }
         let (history, executed) = without_revisions(&sample).history();
         compare(&history, &executed, is_mutated, &mut tallies[model]);
@@ -181,7 +181,7 @@ fn removing_unobservable_writes_keeps_the_verdict() {
         let (_, generator) = MODELS[seed as usize % MODELS.len()];
         let mut sample = Sample::of(seed, 4 + (seed / 6) as usize % 8, generator);
         let mut rng = Random::new(!seed);
-        let _ = MUTATIONS[rng.below(MUTATIONS.len())].apply(&mut sample, &mut rng);
+        let _ = MUTATIONS[rng.below(MUTATIONS.len())].falsify(&mut sample, &mut rng);
         let (history, _) = without_revisions(&sample).history();
         let unknown_percent = rng.below(80);
         let inclusion = |operation: &Operation| match &operation.outcome {

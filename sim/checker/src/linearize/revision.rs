@@ -124,7 +124,7 @@ struct Search<'a> {
     steps: Vec<Step>,
     /// For each gap: operations that could fill it, most likely first.
     fillers: BTreeMap<u64, Vec<usize>>,
-    /// The [`effects`] of the operations that could fill a gap.
+    /// The [`unknown_write_effects`] of the operations that could fill a gap.
     effects: BTreeMap<usize, Effect>,
     is_used: Vec<bool>,
     order: Vec<usize>,

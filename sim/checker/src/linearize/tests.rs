@@ -182,7 +182,7 @@ pub(super) const MUTATIONS: [Mutation; 6] = [
 
 impl Mutation {
     /// Falsifies a sample, if it contains a suitable operation.
-    pub(super) fn apply(self, sample: &mut Sample, rng: &mut Random) -> Option<()> {
+    pub(super) fn falsify(self, sample: &mut Sample, rng: &mut Random) -> Option<()> {
         let done = sample.done();
         let pick = |rng: &mut Random, candidates: &[usize]| {
             (!candidates.is_empty()).then(|| candidates[rng.below(candidates.len())])
@@ -334,7 +334,7 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
         let mut caught_without_revisions = 0;
         for seed in 0..1500 {
             let mut sample = Sample::generate(seed, 4 + seed as usize % 11);
-            if mutation.apply(&mut sample, &mut Random::new(seed + 1_000_000)).is_none() {
+            if mutation.falsify(&mut sample, &mut Random::new(seed + 1_000_000)).is_none() {
                 continue;
             }
             let (history, executed) = sample.history();

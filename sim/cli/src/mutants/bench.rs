@@ -61,7 +61,7 @@ impl<'a> MutantBuilder<'a> {
             single.append(&mut shared);
         }
         for spec in single {
-            let binary = spec.apply(self.root).and_then(|edited| self.build(&edited, SINGLE_PROFILE));
+            let binary = spec.edited_files(self.root).and_then(|edited| self.build(&edited, SINGLE_PROFILE));
             finish(spec, binary.and_then(|binary| search(&self.simulator(spec, &binary))));
         }
         if errors.is_empty() { Ok(()) } else { Err(errors.join("\n     ")) }
@@ -69,7 +69,7 @@ impl<'a> MutantBuilder<'a> {
 
     /// Removes the bugs from the copy of the source tree.
     pub fn remove_mutants(&self) -> Result<(), String> {
-        self.tree.update(&BTreeMap::new())
+        self.tree.sync_with_workspace(&BTreeMap::new())
     }
 
     fn simulator<'s>(&self, spec: &'s Spec, binary: &'s Path) -> MutantSimulator<'s> {
@@ -78,7 +78,7 @@ impl<'a> MutantBuilder<'a> {
 
     /// Builds the simulator from the workspace with these edited files, and returns the path of the binary.
     fn build(&self, edited: &BTreeMap<String, String>, profile: &str) -> Result<PathBuf, String> {
-        self.tree.update(edited)?;
+        self.tree.sync_with_workspace(edited)?;
         let target = self.tree.scratch().join("target");
         let mut cargo = Command::new(&self.cargo);
         cargo.current_dir(self.tree.scratch()).env("CARGO_TARGET_DIR", &target);

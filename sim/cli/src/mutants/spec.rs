@@ -91,7 +91,7 @@ impl Spec {
 
     /// Applies the edits. Returns the new contents of each changed file. Several edits of one file are applied in
     /// order.
-    pub fn apply(&self, root: &Path) -> Result<BTreeMap<String, String>, String> {
+    pub fn edited_files(&self, root: &Path) -> Result<BTreeMap<String, String>, String> {
         let mut edited = BTreeMap::new();
         for Edit { file, find, replace } in &self.edits {
             let text = match edited.remove(file) {
@@ -147,7 +147,7 @@ pub fn load(directory: &Path, root: &Path, names: &[String]) -> Result<Vec<Spec>
         let with_path = |error: String| format!("{}: {}", path.display(), error.trim_end());
         let text = fs::read_to_string(&path).map_err(|error| with_path(error.to_string()))?;
         let spec = Spec::parse(&name, &text).map_err(with_path)?;
-        spec.apply(root).map_err(with_path)?;
+        spec.edited_files(root).map_err(with_path)?;
         specs.push(spec);
     }
     if let Some(absent) = names.iter().find(|name| !specs.iter().any(|spec| spec.name == **name)) {
@@ -198,7 +198,7 @@ mod tests {
     fn edit_requires_exactly_one_match() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("a.rs"), "one two two").unwrap();
-        let apply = |edits: &str| Spec::parse("name", &format!("{HEADER}{edits}")).unwrap().apply(root.path());
+        let apply = |edits: &str| Spec::parse("name", &format!("{HEADER}{edits}")).unwrap().edited_files(root.path());
         let both = [edit("one", "three"), edit("three two ", "")].concat();
         assert_eq!(apply(&both).unwrap()["a.rs"], "two", "the second edit applies to the result of the first");
         assert!(apply(&edit("two", "x")).unwrap_err().contains("occurs 2 times in a.rs"));

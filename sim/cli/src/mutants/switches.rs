@@ -25,7 +25,7 @@ pub mod mutants {
 
 /// Whether the spec changes only the bodies of functions.
 pub fn is_switchable(root: &Path, spec: &Spec) -> Result<bool, String> {
-    for (file, edited) in spec.apply(root)? {
+    for (file, edited) in spec.edited_files(root)? {
         if !split(&read(&root.join(&file))?).into_iter().step_by(2).eq(split(&edited).into_iter().step_by(2)) {
             return Ok(false);
         }
@@ -38,7 +38,7 @@ pub fn is_switchable(root: &Path, spec: &Spec) -> Result<bool, String> {
 pub fn combine(root: &Path, specs: &[&Spec]) -> Result<BTreeMap<String, String>, String> {
     let mut versions: BTreeMap<String, Vec<(usize, String)>> = BTreeMap::new();
     for (switch, spec) in specs.iter().enumerate() {
-        for (file, edited) in spec.apply(root)? {
+        for (file, edited) in spec.edited_files(root)? {
             versions.entry(file).or_default().push((switch, edited));
         }
     }

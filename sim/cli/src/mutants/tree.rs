@@ -38,7 +38,7 @@ impl WorkspaceCopy {
     }
 
     /// Makes the copy equal to the workspace, except that the files in `edited` get the contents given there.
-    pub fn update(&self, edited: &BTreeMap<String, String>) -> Result<(), String> {
+    pub fn sync_with_workspace(&self, edited: &BTreeMap<String, String>) -> Result<(), String> {
         self.copy(edited).map_err(|error| format!("cannot copy the tree to {}: {error}", self.scratch.display()))
     }
 
@@ -127,7 +127,7 @@ mod tests {
         write("core/node/target/c", "");
         write("docs/d", "");
         let tree = WorkspaceCopy::new(root.path(), scratch.path()).unwrap();
-        tree.update(&BTreeMap::new()).unwrap();
+        tree.sync_with_workspace(&BTreeMap::new()).unwrap();
         let copy = |file: &str| scratch.path().join(file);
         let read = |file: &str| fs::read_to_string(copy(file)).unwrap();
         assert_eq!(read("core/node/src/mutants/a.rs"), "core/node/src/mutants/a.rs");
@@ -136,7 +136,7 @@ mod tests {
         let mtime = fs::metadata(copy("core/node/src/b.rs")).unwrap().modified().unwrap() - Duration::from_secs(9);
         fs::File::options().write(true).open(copy("core/node/src/b.rs")).unwrap().set_modified(mtime).unwrap();
         let edited = BTreeMap::from([("core/node/src/mutants/a.rs".to_string(), "bug".to_string())]);
-        tree.update(&edited).unwrap();
+        tree.sync_with_workspace(&edited).unwrap();
         assert_eq!(read("core/node/src/mutants/a.rs"), "bug");
         assert_eq!(
             fs::metadata(copy("core/node/src/b.rs")).unwrap().modified().unwrap(),
@@ -145,7 +145,7 @@ mod tests {
         );
 
         fs::remove_file(root.path().join("core/node/src/b.rs")).unwrap();
-        tree.update(&BTreeMap::new()).unwrap();
+        tree.sync_with_workspace(&BTreeMap::new()).unwrap();
         assert_eq!(read("core/node/src/mutants/a.rs"), "core/node/src/mutants/a.rs");
         assert!(!copy("core/node/src/b.rs").exists());
         assert!(WorkspaceCopy::new(scratch.path(), root.path()).is_ok());

@@ -55,7 +55,7 @@ fn pairs(limits: Limits) -> impl Iterator<Item = (&'static str, &'static str)> {
     limits.iter().flat_map(|(key, boundaries)| boundaries.iter().map(move |boundary| (*key, *boundary)))
 }
 
-/// The names of the limits, in the order of the positions that [`covered`] returns.
+/// The names of the limits, in the order of the positions that [`covered_positions`] returns.
 pub fn names() -> impl Iterator<Item = String> {
     let settings = pairs(CLUSTER).chain(pairs(WORKLOAD)).map(|(key, boundary)| format!("{key}={boundary}"));
     NODES.iter().map(|nodes| format!("nodes={nodes}")).chain(settings)

@@ -1,5 +1,5 @@
-//! The oracle `survival` compares the effect of the loss of a zone with the prediction of [`Layout::fate`], which is
-//! what `ios quorum` shows. A zone is lost while all its members are down.
+//! The oracle `survival` compares the effect of the loss of a zone with the prediction of [`Layout::impact_of_losing`],
+//! which is what `ios quorum` shows. A zone is lost while all its members are down.
 //!
 //! | the prediction | the run must show |
 //! | --- | --- |

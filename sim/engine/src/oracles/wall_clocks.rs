@@ -28,7 +28,7 @@ pub struct ClockCheck {
     first_offsets: BTreeMap<NodeId, i128>,
     /// The members whose monotonic clocks have ever drifted.
     drifted_clocks: NodeSet,
-    /// The members in `drifted`, and the members whose time of day has ever been wrong.
+    /// The members in `drifted_clocks`, and the members whose time of day has ever been wrong.
     wrong_clocks: NodeSet,
     /// For each member, the peers whose clocks it has read within [`FAST_ROUND_TRIP`] since its start.
     peer_clocks_read: BTreeMap<NodeId, NodeSet>,

@@ -133,7 +133,7 @@ fn check_lifecycle(scenario: &Scenario) -> Result<(), String> {
         && scenario.sites.syncs.is_empty()
         && scenario.clocks.is_empty()
         && scenario.overrides.is_empty();
-    require(is_plain || !scenario.is_lifecycle, || {
+    require(is_plain || !scenario.is_fleet, || {
         "\"lifecycle\" allows only majorities, settings of members and disks, and the delay of the network".into()
     })
 }

@@ -31,7 +31,7 @@ impl Scenario {
         };
         let members = self.cluster.members();
         match Scenario::default().liveness {
-            _ if self.is_lifecycle => Liveness::StableMembers { nodes: Vec::new(), within: Nanos::secs(90) },
+            _ if self.is_fleet => Liveness::StableMembers { nodes: Vec::new(), within: Nanos::secs(90) },
             _ if self.cluster.is_unsafe => Liveness::Off,
             Liveness::StableMembers { within, .. } if !members.iter().all(keeps_disk) => {
                 Liveness::StableMembers { nodes: members.into_iter().filter(keeps_disk).collect(), within }

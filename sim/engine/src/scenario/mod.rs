@@ -87,8 +87,9 @@ pub struct Scenario {
     pub reaches: Vec<(String, u64)>,
     /// The directive `generated`: the plan was generated from a seed, so some of its lines may have no effect.
     pub is_generated: bool,
-    /// The directive `lifecycle`: machines have command lines, and may form several clusters.
-    pub is_lifecycle: bool,
+    /// Whether the scenario runs in the fleet simulator, where machines have command lines and may form several
+    /// clusters. The directive `lifecycle` sets it.
+    pub is_fleet: bool,
     /// Members, clients and their settings.
     pub cluster: Cluster,
     /// The seed from which every random decision is derived.
@@ -462,7 +463,7 @@ impl Default for Scenario {
             expect: Expect::Ok,
             reaches: Vec::new(),
             is_generated: false,
-            is_lifecycle: false,
+            is_fleet: false,
             cluster: Cluster::default(),
             seed: 0,
             network: Links::default(),

@@ -150,7 +150,7 @@ impl Reader {
             }
             "reaches" => scenario.reaches = read_coverage_points(rest)?,
             "generated" => scenario.is_generated = true,
-            "lifecycle" => scenario.is_lifecycle = true,
+            "lifecycle" => scenario.is_fleet = true,
             "unsafe" => scenario.cluster.is_unsafe = true,
             "seed" => scenario.seed = seed(rest.next("a number")?)?,
             "network" => record(&mut scenario.network, rest)?,

@@ -40,7 +40,7 @@ impl fmt::Display for Scenario {
         if self.is_generated {
             writeln!(f, "generated")?;
         }
-        if self.is_lifecycle {
+        if self.is_fleet {
             writeln!(f, "lifecycle")?;
         }
         if self.cluster.is_unsafe {

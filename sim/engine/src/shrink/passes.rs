@@ -34,7 +34,7 @@ impl Shrinker<'_> {
         // The author of a handwritten scenario should recognise the result, so it is not replaced by another seed, and
         // its times are not replaced by events.
         let is_handwritten = self.best.scenario.is_handwritten();
-        if !is_handwritten && !self.best.scenario.is_lifecycle {
+        if !is_handwritten && !self.best.scenario.is_fleet {
             self.try_tiny_runs();
         }
         for _ in 0..ROUNDS_MAX {

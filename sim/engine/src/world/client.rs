@@ -36,7 +36,7 @@ pub struct SimClient {
     pub members: Vec<NodeId>,
     /// The connection state of each endpoint.
     pub endpoints: Vec<EndpointState>,
-    /// The scheduled wake-up event and its time, which is never later than the deadline of `machine`.
+    /// The scheduled wake-up event and its time, which is never later than the deadline of `state_machine`.
     pub timer: Option<(Handle, Time)>,
     /// The number of operations begun, over all incarnations.
     pub operations_begun: u32,

@@ -45,7 +45,7 @@ impl World {
         kind: Kind<'_>,
         run: impl FnOnce(&mut Oracles, &mut [Box<dyn WorkloadState>], &Event<'_>) -> Verdict,
     ) -> bool {
-        if self.scenario.is_lifecycle {
+        if self.scenario.is_fleet {
             return true;
         }
         let now = self.now();

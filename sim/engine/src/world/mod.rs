@@ -223,7 +223,7 @@ impl World {
         let panic_payload = catch_unwind(AssertUnwindSafe(|| {
             self.reset(scenario);
             self.begin_run();
-            if scenario.is_lifecycle {
+            if scenario.is_fleet {
                 return self.run_fleet();
             }
             self.run_to_end();
@@ -329,7 +329,7 @@ impl World {
             self.ghost().check_refinement(&configuration, is_only_oracle);
         }
         self.budget.reset(&self.scenario);
-        if !self.scenario.is_lifecycle {
+        if !self.scenario.is_fleet {
             self.format_disks(&configuration);
         }
         let options = iosdb_core::Options { level: iosdb_core::SYNTHETIC_FEATURE_LEVEL, ..options };
@@ -347,7 +347,7 @@ impl World {
             let start = self.choose.between(0, 10_000_000, Stream::StartTime, &[u64::from(node.0)]);
             self.queue.put(Time(start), SchedulingClass::Ready, Scheduled::Start { node, incarnation: 0 });
         }
-        if self.scenario.is_lifecycle {
+        if self.scenario.is_fleet {
             return self.begin_script();
         }
         self.create_clients();

@@ -146,7 +146,7 @@ pub enum WorldEvent<'a> {
     /// The calm phase has begun, and the native clients run again.
     CalmPhaseBegan,
 
-    /// The node has completed an orderly shutdown. `MemberStops` follows.
+    /// The node has completed an orderly shutdown. `MemberExiting` follows.
     MemberShutDown(NodeId),
     /// The member's process is about to exit.
     MemberExiting { id: NodeId, is_power_loss: bool },
@@ -162,7 +162,7 @@ pub enum WorldEvent<'a> {
 
     /// A new process of the client is ready for requests, at the start of the run or after a restart.
     ClientStarted(u8),
-    /// The client begins an orderly shutdown. `ClientStops` follows once it is closed.
+    /// The client begins an orderly shutdown. `ClientExiting` follows once it is closed.
     ClientClosing(u8),
     /// The client's process exits. The oracles have not been told yet.
     ClientExiting(u8),
@@ -286,7 +286,7 @@ impl World {
     /// anything. Reporting a violation is not enough, because a scenario may expect one.
     pub(super) fn check_required_workloads(&self) {
         if let Some(name) =
-            self.workloads.registry.first_missing_workload(&self.scenario).filter(|_| !self.scenario.is_lifecycle)
+            self.workloads.registry.first_missing_workload(&self.scenario).filter(|_| !self.scenario.is_fleet)
         {
             panic!(
                 "the scenario needs the workload {name}, which is not registered in this simulator; \

@@ -20,7 +20,7 @@ pub fn alarm_to_message(Alarm { member, kind }: Alarm) -> AlarmMember {
 
 /// Checks that a call is rejected only because of an alarm that was active during the call, even if its member lags.
 pub fn check_corrupt_alarm_was_active(event: &Event<'_>, context: &Context) -> Verdict {
-    let states = event.model().states_during((context.executed_index, event.model().last_index()));
+    let states = event.model().states_during((context.executed_index_at_start, event.model().last_index()));
     let was_active = states.flat_map(|state| &state.alarms).any(|alarm| alarm.kind == AlarmKind::Corrupt);
     ensure!(was_active, "refused for an alarm that was cleared before");
     Ok(())
@@ -29,7 +29,7 @@ pub fn check_corrupt_alarm_was_active(event: &Event<'_>, context: &Context) -> V
 impl EtcdCheck {
     /// Whether the alarm was active, for each state since the call began.
     fn alarm_states_during_call(&self, event: &Event<'_>, context: &Context, alarm: Alarm) -> Vec<bool> {
-        let states = event.model().states_during((context.executed_index, event.model().last_index()));
+        let states = event.model().states_during((context.executed_index_at_start, event.model().last_index()));
         states.map(|state| state.alarms.contains(&alarm)).collect()
     }
 
@@ -74,7 +74,8 @@ impl EtcdCheck {
         context: &Context,
         reply: Reply<AlarmResponse>,
     ) -> Verdict {
-        let mut states = event.model().states_during((context.executed_index, context.executed_index));
+        let mut states =
+            event.model().states_during((context.executed_index_at_start, context.executed_index_at_start));
         let active_before = &states.next().expect("there is an initial state").alarms;
         let AlarmResponse { header, alarms } = or_check_failure!(reply);
         let is_listed = |alarm: &Alarm| alarms.contains(&alarm_to_message(*alarm));

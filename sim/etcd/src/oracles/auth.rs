@@ -63,7 +63,7 @@ pub(super) fn check_management(event: &Event<'_>, context: &Context, request: &[
         Err(Failure::Error(_, text)) => Err(text),
         Err(_) => return Ok(()),
     };
-    let states = event.model().states_during((context.executed_index, Index(u64::MAX)));
+    let states = event.model().states_during((context.executed_index_at_start, Index(u64::MAX)));
     let is_explained = states.clone().any(|state| {
         let mut users = (*state.users).clone();
         users.execute(request, Index::ZERO, Time::ZERO).map_err(etcd_error_text) == reply

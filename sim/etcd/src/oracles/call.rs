@@ -134,10 +134,10 @@ pub struct Context {
     pub node: NodeId,
     pub path: &'static str,
     pub began_at: Time,
-    /// The highest revision that any member had executed. A linearizable reply cannot be older.
-    pub executed: i64,
-    /// The highest index that any member had executed.
-    pub executed_index: Index,
+    /// The highest revision that any member had executed when the call began. A linearizable reply cannot be older.
+    pub executed_revision_at_start: i64,
+    /// The highest index that any member had executed when the call began.
+    pub executed_index_at_start: Index,
     /// The store was compacted at least up to this revision.
     pub compacted: i64,
     /// The member `node` had applied at least this index.
@@ -152,7 +152,11 @@ pub struct Context {
 impl Context {
     /// Checks that a reply's revision is at least the highest one that was executed before the call began.
     pub fn check_revision_is_fresh(&self, revision: i64) -> Verdict {
-        ensure!(revision >= self.executed, "revision {revision} is stale: {} was executed before", self.executed);
+        ensure!(
+            revision >= self.executed_revision_at_start,
+            "revision {revision} is stale: {} was executed before",
+            self.executed_revision_at_start
+        );
         Ok(())
     }
 }

@@ -35,7 +35,7 @@ pub(super) fn check_read(
     if reply.as_ref().is_err_and(|failure| check_failure(event, failure).is_ok()) {
         return Ok(());
     }
-    let mut states = event.model().states_during((context.executed_index, Index(u64::MAX)));
+    let mut states = event.model().states_during((context.executed_index_at_start, Index(u64::MAX)));
     let is_explained =
         states.any(|state| match iosdb_store::Reply::decode(&event.model().model.read(state, operation)) {
             Ok(iosdb_store::Reply::Outcomes(expected)) => {
@@ -137,11 +137,12 @@ impl EtcdCheck {
                 .filter(|entry| entry.lease != 0 && lock_request_of(&entry.key, LeaseId(entry.lease as u64)).is_some());
             requests.map(|entry| (entry.create_revision, &entry.key)).collect()
         };
-        let is_complete = requests_at(context.executed)
+        let is_complete = requests_at(context.executed_revision_at_start)
             .intersection(&requests_at(executed_revision(event)))
             .all(|request| listed.contains(request));
-        let has_only_real_requests =
-            listed.iter().all(|request| requests_at(request.0.max(context.executed)).contains(request));
+        let has_only_real_requests = listed
+            .iter()
+            .all(|request| requests_at(request.0.max(context.executed_revision_at_start)).contains(request));
         ensure!(is_complete && has_only_real_requests, "the locks are listed as {}", format_for_violation(&locks));
         Ok(())
     }
@@ -160,7 +161,11 @@ impl EtcdCheck {
             Err(failure) if failure.is(Reason::Compacted) && first < self.compacted => return Ok(()),
             Err(failure) => return check_failure(event, failure),
         };
-        let has_scope = if last == 0 { reply.last_revision >= context.executed } else { reply.last_revision == last };
+        let has_scope = if last == 0 {
+            reply.last_revision >= context.executed_revision_at_start
+        } else {
+            reply.last_revision == last
+        };
         ensure!(has_scope && (!is_dry_run || reply.revision == 0), "the reply is {}", format_for_violation(reply));
         let revisions = &self.revisions;
         let keys = revisions.events(first, reply.last_revision).iter().map(|event| &entry_of(event).key);
@@ -174,12 +179,16 @@ impl EtcdCheck {
             "it gives {}",
             format_for_violation(reply)
         );
-        let later_revisions =
-            revisions.events(context.executed, i64::MAX).iter().map(|event| entry_of(event).mod_revision);
+        let later_revisions = revisions
+            .events(context.executed_revision_at_start, i64::MAX)
+            .iter()
+            .map(|event| entry_of(event).mod_revision);
         for key in changed {
             let value_at = |revision| revisions.entries(key, b"", revision).next().map(|entry| &entry.value);
-            let is_restored =
-                later_revisions.clone().chain([context.executed]).any(|at| value_at(at) == value_at(first - 1));
+            let is_restored = later_revisions
+                .clone()
+                .chain([context.executed_revision_at_start])
+                .any(|at| value_at(at) == value_at(first - 1));
             let is_skipped = reply.steps.iter().any(|step| step.key == key && (is_dry_run || !step.why.is_empty()));
             ensure!(
                 is_restored || is_skipped,

@@ -181,7 +181,7 @@ impl EtcdCheck {
         request: &Request,
         failure: &Failure,
     ) -> Verdict {
-        let oldest_allowed = if is_serializable(request) { 0 } else { context.executed };
+        let oldest_allowed = if is_serializable(request) { 0 } else { context.executed_revision_at_start };
         // A compaction does not make a read of the current revision fail. But such a read can get the error `COMPACTED`
         // if the member installs a snapshot, which replaces the member's history, or if the history overflows.
         let has_installed_snapshot = self.has_installed_snapshot;
@@ -229,7 +229,11 @@ impl EtcdCheck {
                     if failure.is(Reason::KeyNotFound) && (put.ignore_value || put.ignore_lease) =>
                 {
                     let is_missing = |at| self.revisions.entries(&put.key, b"", at).next().is_none();
-                    if self.revisions.distinct_revisions(context.executed, executed_revision(event)).any(is_missing) {
+                    if self
+                        .revisions
+                        .distinct_revisions(context.executed_revision_at_start, executed_revision(event))
+                        .any(is_missing)
+                    {
                         return Ok(());
                     }
                 }
@@ -260,7 +264,9 @@ impl EtcdCheck {
                 context.check_revision_is_fresh(revision_of(reply.header)?)
             }
             Err(failure) if failure.is(Reason::Compacted) && revision <= self.compacted => Ok(()),
-            Err(failure) if failure.is(Reason::FutureRevision) && revision > context.executed => Ok(()),
+            Err(failure) if failure.is(Reason::FutureRevision) && revision > context.executed_revision_at_start => {
+                Ok(())
+            }
             Err(failure) => failure.check(),
         }
     }

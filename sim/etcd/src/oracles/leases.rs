@@ -127,7 +127,7 @@ impl EtcdCheck {
         ensure!(ttl == TTL, "lease {id} is refreshed for {ttl} seconds");
         // The log time of the last refresh reveals a lost refresh immediately, and even while clocks are wrong.
         let model = event.model();
-        let start = (context.executed_index, context.executed_index);
+        let start = (context.executed_index_at_start, context.executed_index_at_start);
         let refreshed_at = model.model.state().refreshed_at(LeaseId(id.cast_unsigned()));
         let is_fresh = refreshed_at.is_none_or(|at| model.states_during(start).all(|state| state.log_time <= at));
         ensure!(is_fresh, "lease {id} was last refreshed before the call");
@@ -267,7 +267,7 @@ impl EtcdCheck {
         };
         let leader =
             LeaderKey { name: queue_name(event.scenario).into(), key: key.clone(), rev: head.create_revision, lease };
-        sometimes!(event.tally(), EtcdRetryWon, leader.rev <= context.executed);
+        sometimes!(event.tally(), EtcdRetryWon, leader.rev <= context.executed_revision_at_start);
         self.lease(lease).held_key = Some(leader.clone());
         self.check_holders(event)?;
         Ok(leader)
@@ -385,7 +385,7 @@ impl EtcdCheck {
             Err(failure) if failure.is(Reason::NobodyElected) => {
                 let was_empty = self
                     .revisions
-                    .distinct_revisions(context.executed, executed_revision(event))
+                    .distinct_revisions(context.executed_revision_at_start, executed_revision(event))
                     .any(|at| self.head_of_queue(event, at).is_none());
                 if was_empty { Ok(()) } else { failure.check() }
             }

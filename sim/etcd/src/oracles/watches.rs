@@ -185,7 +185,8 @@ impl EtcdCheck {
             return Ok(());
         }
         watch.request.start_revision = revision + 1;
-        let context = Context { began_at: watch.requested.0, executed: watch.requested.1, ..*context };
+        let context =
+            Context { began_at: watch.requested.0, executed_revision_at_start: watch.requested.1, ..*context };
         if self.had_leader(&context) { context.check_revision_is_fresh(revision) } else { Ok(()) }
     }
 

@@ -206,7 +206,7 @@ struct SurvivingDisks {
     /// Whether the disks are certain to hold every acknowledged write.
     is_complete: bool,
     /// Whether every disk is retired. In that case, their cluster may still be running without them.
-    are_retired: bool,
+    all_disks_retired: bool,
     /// The time of the most recent write to any of the disks.
     last_written: Option<UnixTime>,
 }
@@ -223,7 +223,7 @@ impl SurvivingDisks {
         let lacks_identity: Vec<bool> = directories.iter_mut().map(|disk| identity_in(disk).is_err()).collect();
         let mut order = Vec::from_iter(paths.iter().enumerate());
         order.sort_by_key(|(position, _)| lacks_identity[*position]);
-        let mut are_retired = true;
+        let mut all_disks_retired = true;
         let mut corrupted = Vec::new();
         for (position, path) in order {
             let genesis = directories[position].genesis(&config.configuration);
@@ -237,7 +237,7 @@ impl SurvivingDisks {
                 error
             })?;
             if !disk.identity.incarnation.is_retired() {
-                are_retired = false;
+                all_disks_retired = false;
                 corrupted.extend(disk.is_corrupted().then(|| path.display().to_string()));
                 ensure_members_listed(global, &disk.identity)?;
             }
@@ -268,7 +268,7 @@ impl SurvivingDisks {
             members,
             missing,
             is_complete,
-            are_retired,
+            all_disks_retired,
             last_written,
         })
     }
@@ -294,7 +294,7 @@ impl SurvivingDisks {
                     disks"
                 .to_owned();
         }
-        if self.are_retired {
+        if self.all_disks_retired {
             return "acknowledged writes may be missing, because the cluster went on without these disks: each is a \
                     refused copy, or on one side of a fork"
                 .to_owned();
@@ -348,7 +348,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     if disks.recovery.state().is_none() {
         return Err(CommandError::new(Exit::NotDone, format!("nothing was written: {}", RecoveryError::NoState)));
     }
-    if disks.are_retired {
+    if disks.all_disks_retired {
         execute_retired_disks(global, arguments, &mut disks.recovery)?;
     } else if !disks.is_complete {
         if !loss.accept_loss || !disks.missing.difference(dead).is_empty() {
@@ -384,7 +384,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         true => print_for_user(&target, &report.to_string())?,
         false => print_for_user(&target, &format!("{}: revision {revision}, index {index}", to.display()))?,
     }
-    if disks.are_retired {
+    if disks.all_disks_retired {
         print_notice(
             "if the cluster still runs, compare `ios export --archive FILE` with `ios export`. Only if it is lost,",
         );

@@ -49,8 +49,8 @@ pub fn export(
         let error = error.into_command_error();
         CommandError { message: format!("{error}; to resume, repeat the command with --replace"), ..error }
     })?;
-    // etcdutl adds `bump` to etcd's current revision. The current revision may already be high after an earlier
-    // rollback, so it is subtracted here.
+    // etcdutl adds `revision_bump` to etcd's current revision. The current revision may already be high after an
+    // earlier rollback, so it is subtracted here.
     let revision_bump =
         revision.0.saturating_sub(export.etcd.revision().map_err(to_error)?.cast_unsigned()) + REVISION_MARGIN;
     match global.output.unwrap_or(Format::Simple) {

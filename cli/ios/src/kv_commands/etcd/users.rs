@@ -18,7 +18,7 @@ use std::io::Write;
 #[derive(Default)]
 pub struct Users {
     pub access: AuthState,
-    /// The result of [`version`] before `access` was read.
+    /// The result of [`query_auth_version`] before `access` was read.
     auth_version: Option<(bool, u64)>,
 }
 

@@ -175,7 +175,8 @@ impl Members {
         }
     }
 
-    /// The members that `target` stands for. `rest` and `follower` exclude those in `taken`, which are already named.
+    /// The members that `target` stands for. `rest` and `follower` exclude those in `assigned`, which are already
+    /// named.
     fn resolve_target(&mut self, target: Target, assigned: &BTreeSet<u8>) -> Result<Vec<u8>, String> {
         let leader = match target {
             Target::Member(id) => return Ok(vec![id]),

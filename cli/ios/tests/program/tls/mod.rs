@@ -49,7 +49,8 @@ fn start_secure(members: u8, settings: &str) -> Cluster {
     cluster
 }
 
-/// Runs commands like [`run`], with the certificate of `root`. Every password prompt receives the password `marker`.
+/// Runs commands like [`run_script`], with the certificate of `root`. Every password prompt receives the password
+/// `marker`.
 fn run_as_root(cluster: &Cluster, script: &str) {
     let [ca, certificate, key] = ROOT_TLS_FILES;
     let variables =

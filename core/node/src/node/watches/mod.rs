@@ -80,7 +80,8 @@ type Filter = [bool; 2];
 type WatchId = (ConnectionId, u64);
 
 /// All watches of a node. Invariants:
-/// - `queue`, `backlog` and `slow` together contain the watches with `is_queued`, and those in `removed`.
+/// - `newly_behind`, `catching_up` and `slow_clients` together contain the watches with `is_queued`, and those in
+///   `removed`.
 /// - For each tenant, `bytes` holds the memory use of its watches, and `counts` holds their number.
 /// - Every change up to revision `seen` was looked up in `indexes`.
 #[derive(Clone, Debug, Default)]
@@ -90,10 +91,10 @@ pub(super) struct Watches {
     indexes: BTreeMap<Filter, KeyIndex<WatchId>>,
     /// The watches with [`Lookup::Future`], by their start revision.
     future_watches: BTreeSet<(Revision, WatchId)>,
-    /// The watches that wait to be served, except for those in `backlog` and `slow`.
-    queue: FairQueue<WatchId>,
+    /// The watches that wait to be served, except for those in `catching_up` and `slow_clients`.
+    newly_behind: FairQueue<WatchId>,
     /// The queued watches that are catching up.
-    backlog: FairQueue<WatchId>,
+    catching_up: FairQueue<WatchId>,
     /// Connections whose send buffer is full, each with the tags of its queued watches in their order.
     slow_clients: BTreeMap<ConnectionId, Vec<u64>>,
     /// Watches that have been removed, but are still in a queue. Searching the queues for each would take quadratic
@@ -111,14 +112,14 @@ pub(super) struct Watches {
     /// The oldest revision that can be read.
     oldest: Revision,
     /// When to check for due progress notifications. The check waits until `seen` or `oldest` has changed.
-    next_progress_check: Time,
+    next_progress_check_at: Time,
     /// `seen` and `oldest` at the last check.
     revisions_at_last_check: (Revision, Revision),
     /// The status of users and roles at the last call of [`Watches::observe_changes`].
     auth_status: AuthStatus,
     /// Whether `auth_status` has changed since the permissions of all watches were checked.
     have_permissions_changed: bool,
-    next_permissions_check: Time,
+    next_permissions_check_at: Time,
 }
 
 #[derive(Clone, Debug)]
@@ -247,7 +248,7 @@ impl Watches {
 
     /// Whether [`Watches::serve`] has work to do now.
     pub fn wants_iteration(&self) -> bool {
-        !self.queue.is_empty() || !self.backlog.is_empty()
+        !self.newly_behind.is_empty() || !self.catching_up.is_empty()
     }
 
     pub fn deadline(&self, election_timeout: Nanos) -> Option<Time> {
@@ -255,9 +256,9 @@ impl Watches {
             return None;
         }
         let progress =
-            ((self.seen_revision, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check);
+            ((self.seen_revision, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check_at);
         let not_following_deadline = self.not_following_since.map(|since| since + election_timeout);
-        let permissions = self.have_permissions_changed.then_some(self.next_permissions_check);
+        let permissions = self.have_permissions_changed.then_some(self.next_permissions_check_at);
         Time::earlier(Time::earlier(progress, permissions), not_following_deadline)
     }
 
@@ -271,7 +272,7 @@ impl Watches {
         audit::compare("bytes of watches", &self.bytes, &shares(Watch::memory_bytes))?;
         audit::compare("numbers of watches", &self.counts, &shares(|_| 1))?;
         let slow = self.slow_clients.iter().flat_map(|(connection, tags)| tags.iter().map(|tag| (*connection, *tag)));
-        let mut queue: Vec<_> = self.queue.iter().chain(self.backlog.iter()).copied().chain(slow).collect();
+        let mut queue: Vec<_> = self.newly_behind.iter().chain(self.catching_up.iter()).copied().chain(slow).collect();
         let mut indexed: Vec<_> = self.indexes.values().flat_map(KeyIndex::entries).collect();
         indexed.sort_unstable();
         queue.sort_unstable();
@@ -403,7 +404,7 @@ impl Watches {
         }
     }
 
-    /// Moves a watch into or out of `indexes` and `future`, if it exists.
+    /// Moves a watch into or out of `indexes` and `future_watches`, if it exists.
     fn set_lookup(&mut self, id: WatchId, lookup: Lookup) {
         let Some(watch) = self.watches.get_mut(&id) else { return };
         let index = self.indexes.entry(watch.filter).or_default();
@@ -424,19 +425,19 @@ impl Watches {
         if !watch.is_queued && watch.wants_iteration() {
             watch.is_queued = true;
             match watch.offset {
-                0 if watch.is_catching_up => self.backlog.push_back(watch.tenant, SERVE_COST_BYTES, id),
-                0 => self.queue.push_back(watch.tenant, SERVE_COST_BYTES, id),
+                0 if watch.is_catching_up => self.catching_up.push_back(watch.tenant, SERVE_COST_BYTES, id),
+                0 => self.newly_behind.push_back(watch.tenant, SERVE_COST_BYTES, id),
                 // The watch is in the middle of a revision, whose fragments the client has to buffer. So this watch
                 // goes first, to finish its revision before other watches begin theirs.
-                _ => self.queue.push_front(watch.tenant, SERVE_COST_BYTES, id),
+                _ => self.newly_behind.push_front(watch.tenant, SERVE_COST_BYTES, id),
             }
         }
     }
 
     fn dequeue_removed(&mut self) {
         let removed = core::mem::take(&mut self.removed);
-        self.queue.retain(|id| !removed.contains(id));
-        self.backlog.retain(|id| !removed.contains(id));
+        self.newly_behind.retain(|id| !removed.contains(id));
+        self.catching_up.retain(|id| !removed.contains(id));
         self.slow_clients
             .iter_mut()
             .for_each(|(connection, tags)| tags.retain(|tag| !removed.contains(&(*connection, *tag))));
@@ -463,7 +464,7 @@ impl Watches {
     #[cold]
     fn queue_permission_checks(&mut self, now: Time) {
         self.have_permissions_changed = false;
-        self.next_permissions_check = now + PERMISSIONS_PAUSE_PER_WATCH.times(self.watches.len() as u64);
+        self.next_permissions_check_at = now + PERMISSIONS_PAUSE_PER_WATCH.times(self.watches.len() as u64);
         self.watches.values_mut().for_each(|watch| watch.is_check_due = true);
         let idle: Vec<_> = self.watches.iter().filter(|(_, watch)| !watch.is_queued).map(|(id, _)| *id).collect();
         idle.into_iter().for_each(|id| self.enqueue(id));
@@ -525,19 +526,19 @@ impl Watches {
     pub fn serve<S: Service>(&mut self, service: &mut S, limits: &Limits, out: &mut Vec<Output>) {
         let mut step = ServeStep { limits, work: 0, cached: None };
         while step.has_capacity()
-            && let Some(id) = self.queue.pop_front()
+            && let Some(id) = self.newly_behind.pop_front()
         {
             self.serve_one(service, id, &mut step, out);
         }
-        // Serve at least one catching-up watch per step, so that the watches in `queue` cannot starve `backlog`.
-        while let Some(id) = self.backlog.pop_front() {
+        // Serve at least one catching-up watch per step, so that `newly_behind` cannot starve `catching_up`.
+        while let Some(id) = self.catching_up.pop_front() {
             self.serve_one(service, id, &mut step, out);
             if !step.has_capacity() {
                 break;
             }
         }
-        if !self.queue.is_empty() || !self.backlog.is_empty() {
-            Output::put_limit(out, Limit::WorkPerStep);
+        if !self.newly_behind.is_empty() || !self.catching_up.is_empty() {
+            Output::emit_limit_reached(out, Limit::WorkPerStep);
         }
     }
 
@@ -557,7 +558,7 @@ impl Watches {
         if watch.authorized_at.replace(status) != Some(status)
             && let Err(denial) = service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request))
         {
-            Output::put_denial(
+            Output::emit_denial(
                 out,
                 watch.caller.borrowed(),
                 &denial,
@@ -593,8 +594,8 @@ impl Watches {
         }
         step.work += work;
         self.enqueue(id);
-        self.queue.charge(tenant, work::as_bytes(work));
-        self.backlog.charge(tenant, work::as_bytes(work));
+        self.newly_behind.charge(tenant, work::as_bytes(work));
+        self.catching_up.charge(tenant, work::as_bytes(work));
     }
 
     fn reject(&mut self, id: WatchId, rejection: Rejection, out: &mut Vec<Output>) {
@@ -628,11 +629,11 @@ impl Watches {
             ids.into_iter().for_each(|id| self.reject(id, Rejection::NotLeader { leader: None }, out));
             self.not_following_since = None;
         }
-        if self.have_permissions_changed && now >= self.next_permissions_check {
+        if self.have_permissions_changed && now >= self.next_permissions_check_at {
             self.queue_permission_checks(now);
         }
-        if now >= self.next_progress_check && (self.seen_revision, self.oldest) != self.revisions_at_last_check {
-            self.next_progress_check = now + PROGRESS_INTERVAL;
+        if now >= self.next_progress_check_at && (self.seen_revision, self.oldest) != self.revisions_at_last_check {
+            self.next_progress_check_at = now + PROGRESS_INTERVAL;
             self.revisions_at_last_check = (self.seen_revision, self.oldest);
             self.report_progress(service);
         }
@@ -690,7 +691,7 @@ impl Watch {
             self.is_behind = self.next <= service.revision();
             self.is_catching_up = self.is_behind;
             if self.is_behind && events.len() >= bytes_max {
-                Output::put_limit(out, Limit::WatchResponseBytes);
+                Output::emit_limit_reached(out, Limit::WatchResponseBytes);
             }
         } else if !self.is_behind {
             self.next = self.next.max(seen.next());

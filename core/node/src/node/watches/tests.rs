@@ -300,7 +300,7 @@ fn events_arrive_once_in_order_and_in_whole_revisions() {
         }
         counts = core::array::from_fn(|position| counts[position] + world.counts[position]);
         (0..3).for_each(|connection| world.watches.forget(ConnectionId(connection)));
-        assert_eq!((world.watches.bytes.total(), world.watches.queue.len()), (0, 0));
+        assert_eq!((world.watches.bytes.total(), world.watches.newly_behind.len()), (0, 0));
     }
     assert!(counts.iter().all(|count| *count > 100), "events, progress, refusals and snapshots: {counts:?}");
 }

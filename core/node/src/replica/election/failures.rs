@@ -62,12 +62,13 @@ use core::mem;
 pub(crate) struct LeaderProgress {
     /// The leader's view, and the first index that is not committed.
     awaited_commit: (View, Index),
-    /// When this follower began to wait for the commit of the batch that `next` identifies. If the follower has not
-    /// accepted such a batch, this is the time of the last heartbeat.
+    /// When this follower began to wait for the commit of the batch that `awaited_commit` identifies. If the follower
+    /// has not accepted such a batch, this is the time of the last heartbeat.
     since: Time,
     /// Whether this follower has stopped acknowledging heartbeats. It then no longer renews the leader's lease.
     pub(super) has_stopped_acknowledging: bool,
-    /// Whether the stalled leader has retransmitted the batch of `next` after this follower reported its acceptance.
+    /// Whether the stalled leader has retransmitted the batch of `awaited_commit` after this follower reported its
+    /// acceptance.
     was_retransmitted: bool,
     /// Until this time the follower ignores its leader. Otherwise the leader's messages would cancel the pre-vote and
     /// renew the lease.

@@ -70,7 +70,7 @@ pub(crate) struct ElectionTimer {
     /// When the current wait began.
     restarted_at: Time,
     /// When this member last heard from its leader.
-    last_contact: Time,
+    last_contact_at: Time,
     /// Set while the link to the leader is broken: the time by which the link would be back, if the leader is still
     /// alive.
     reconnect_deadline: Option<Time>,
@@ -94,13 +94,13 @@ impl ElectionTimer {
         match evidence {
             ElectionEvent::WaitBegan => self.restart(now, rng, WaitReason::Response),
             ElectionEvent::LeaderContact => {
-                self.last_contact = now;
+                self.last_contact_at = now;
                 self.reconnect_deadline = None;
                 self.bulk_contact_until = now + self.election_timeout.times(BULK_GRACE_TIMEOUTS);
                 self.restart(now, rng, WaitReason::Response);
             }
             ElectionEvent::BulkDataMoved if now < self.bulk_contact_until => {
-                self.last_contact = now;
+                self.last_contact_at = now;
                 self.restart(now, rng, WaitReason::Response);
             }
             ElectionEvent::LinkBroke if self.reconnect_deadline.is_none() => {
@@ -145,7 +145,7 @@ impl ElectionTimer {
 
     /// Whether a follower counts its leader as failed.
     pub(super) fn is_leader_silent(&self, now: Time, response_timeout: Nanos) -> bool {
-        let is_silent = now.since(self.last_contact) >= response_timeout;
+        let is_silent = now.since(self.last_contact_at) >= response_timeout;
         self.reconnect_deadline
             .map_or(is_silent && now >= self.busy_until, |reconnect_by| is_silent || now >= reconnect_by)
     }

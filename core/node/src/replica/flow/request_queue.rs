@@ -87,7 +87,7 @@ struct ProposedBatch {
     index: Index,
     batch: Batch,
     /// When the batch's first command arrived.
-    first_arrival: Time,
+    first_arrival_at: Time,
     proposed_at: Time,
     /// When the batch became durable on this disk.
     durable: Option<Time>,
@@ -104,7 +104,7 @@ impl ProposedBatch {
             index: self.index,
             requests: self.batch.len() as u32,
             first: first.unwrap_or_default().into(),
-            queue: self.proposed_at.since(self.first_arrival),
+            queue: self.proposed_at.since(self.first_arrival_at),
             sync: durable.since(self.proposed_at),
             consensus: now.since(durable),
         }
@@ -227,7 +227,7 @@ impl RequestQueue {
         let now = context.now;
         let index = inputs.index;
         let first_waiter = waiters.len();
-        let first_arrival = backlog.since().unwrap_or(now);
+        let first_arrival_at = backlog.since().unwrap_or(now);
         let is_congested = backlog.is_congested(now);
         let mut origin = None;
         let mut take = |QueuedRequest { request: Request { waiter, caller, mut command, .. }, .. }| {
@@ -269,7 +269,7 @@ impl RequestQueue {
         self.proposed_batches.push_back(ProposedBatch {
             index,
             batch: batch.clone(),
-            first_arrival,
+            first_arrival_at,
             proposed_at: now,
             durable: None,
         });
@@ -363,7 +363,7 @@ impl RequestQueue {
             self.reject_proposed(context, first.batch.len(), leader);
             return self.waiters.drain(..0);
         }
-        if options.is_slow(context.now.since(first.first_arrival)) {
+        if options.is_slow(context.now.since(first.first_arrival_at)) {
             context.emit_event(first.slow_event(context.now, batch));
         }
         self.waiters.range(..first.batch.len()).for_each(|waiter| self.backlog.finish_waiter(waiter));

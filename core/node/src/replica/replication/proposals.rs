@@ -58,7 +58,8 @@ pub(crate) struct InFlightProposal {
     pub(super) sent: Time,
     /// How many times this member has retransmitted the proposal.
     retransmissions: u32,
-    /// The members that have requested another copy of a large batch, each with the value of `resent` at that time.
+    /// The members that have requested another copy of a large batch, each with the value of `retransmissions` at that
+    /// time.
     copy_requests: Vec<(NodeId, u32)>,
 }
 

@@ -283,7 +283,7 @@ impl<S: Service> Machine<S> {
             self.service.set_wall_clock_time(UnixTime::from_nanos(unix_ns), None);
         }
         if let Some(capacities) = batch.as_capacities() {
-            Output::put_event(out, NodeEvent::CapacitiesBatch { batch: batch.clone() });
+            Output::emit_event(out, NodeEvent::CapacitiesBatch { batch: batch.clone() });
             self.set_capacities(capacities);
         }
         let Some(timestamp) = batch.timestamp() else { return };
@@ -293,7 +293,7 @@ impl<S: Service> Machine<S> {
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Event(NodeEvent::Expired { session })));
         if timestamp.wall_clock_time.is_known() {
-            Output::put_event(out, NodeEvent::TimeOfDayBatch { batch: batch.clone() });
+            Output::emit_event(out, NodeEvent::TimeOfDayBatch { batch: batch.clone() });
             self.service.set_wall_clock_time(
                 timestamp.wall_clock_time,
                 timestamp.has_clock_stepped.then(|| self.log_time.since(previous_log_time)),
@@ -319,7 +319,7 @@ impl<S: Service> Machine<S> {
                 Err(rejected) => {
                     let denial =
                         if let CommandResult::Denied(denial) = &rejected { denial } else { &Denial::Forbidden };
-                    Output::put_denial(out, caller, denial, SESSION_DENIAL_TEXT);
+                    Output::emit_denial(out, caller, denial, SESSION_DENIAL_TEXT);
                     results.push(rejected);
                     continue;
                 }
@@ -418,7 +418,7 @@ impl<S: Service> Machine<S> {
         let user_sessions =
             owner.filter(|owner| *owner != NonZeroU64::MAX).map_or(0, |user| self.sessions.count_owned_by(user));
         if user_sessions + self.sessions.len() >= self.limits.sessions.min(self.capacity.sessions as usize) {
-            Output::put_limit(out, Limit::Sessions);
+            Output::emit_limit_reached(out, Limit::Sessions);
             return CommandResult::Overloaded;
         }
         self.sessions.register(session, self.log_time);
@@ -447,16 +447,16 @@ impl<S: Service> Machine<S> {
                     replies.append_cached_reply(position, cached)
                 }
                 Lookup::New if replies.bytes.len() >= self.limits.batch_reply_bytes.min(reply_bytes) => {
-                    Output::put_limit(out, Limit::BatchReplyBytes);
+                    Output::emit_limit_reached(out, Limit::BatchReplyBytes);
                     CommandResult::Overloaded
                 }
                 Lookup::New if replies.debts.is_blocked(|| caller.tenant()) => {
-                    Output::put_limit(out, Limit::DebtWork);
+                    Output::emit_limit_reached(out, Limit::DebtWork);
                     CommandResult::Overloaded
                 }
                 Lookup::New => {
                     if let Err(denial) = self.service.authorize(caller, Action::Request(payload)) {
-                        Output::put_denial(out, caller, &denial, &self.service.summarize(Action::Request(payload)));
+                        Output::emit_denial(out, caller, &denial, &self.service.summarize(Action::Request(payload)));
                         return CommandResult::Denied(denial);
                     }
                     let context = ApplyContext { index, position, log_time: self.log_time, caller };
@@ -471,10 +471,10 @@ impl<S: Service> Machine<S> {
                     }
                     let free_bytes = self.limits.cached_reply_bytes.min(reply_bytes).saturating_sub(cached_bytes);
                     session.insert(sequence, revision, reply, free_bytes, |summary| {
-                        Output::put_limit(out, Limit::CachedReplyBytes);
+                        Output::emit_limit_reached(out, Limit::CachedReplyBytes);
                         self.service.write_reply_summary(reply, summary);
                     });
-                    Output::put_event(out, NodeEvent::Executed { index, position, session: id, sequence });
+                    Output::emit_event(out, NodeEvent::Executed { index, position, session: id, sequence });
                     CommandResult::Reply { revision, payload: Bytes::new(), is_first_execution: true }
                 }
             }

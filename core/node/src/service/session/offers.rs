@@ -41,7 +41,7 @@ impl EndedSessions {
     pub fn check_blocked(&self, id: SessionId, out: &mut Vec<Output>) -> bool {
         let is_forgotten = self.ids.len() == self.limit && Some(&id) < self.ids.first();
         if is_forgotten {
-            Output::put_limit(out, Limit::EndedSessions);
+            Output::emit_limit_reached(out, Limit::EndedSessions);
         }
         is_forgotten || self.ids.contains(&id)
     }

@@ -79,7 +79,7 @@ impl Harness {
         self.long_request(session, sequence, acked, 0)
     }
 
-    /// A request whose reply is padded with `hundreds` times 100 bytes.
+    /// A request whose reply is padded with `padding_hundreds` times 100 bytes.
     fn long_request(&self, session: usize, sequence: u64, acked: u64, padding_hundreds: u8) -> Command {
         let payload = Bytes::copy_from_slice(&[padding_hundreds, session as u8, sequence as u8]);
         let session = self.sessions[session];

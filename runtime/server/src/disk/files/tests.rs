@@ -233,7 +233,8 @@ fn old_content_is_zeroed_in_few_chunks_on_a_slow_disk() {
             clock_reads += 1;
             Time::ZERO + Nanos::millis(200 * clock_reads)
         };
-        files.write_in_chunks(&mut file, &vec![0; 1 << 20], 16 << 20, allocate, slow_clock).unwrap();
+        let head = vec![0; 1 << 20];
+        files.write_in_chunks(&mut file, &head, 16 << 20, allocate, slow_clock).unwrap();
         assert!(fs::read(&path).unwrap() == vec![0; 16 << 20]);
         // The clock is read once at the start, and twice for each chunk. The timeout expires after 3 chunks. If the
         // file system cannot allocate zeros, the 15 MiB after the head follow in chunks of a sixteenth of the file.

@@ -22,7 +22,7 @@ const ATTEMPTS_MAX: usize = 2;
 
 #[derive(Default)]
 pub(super) struct AddressHints {
-    pub(super) are_due: bool,
+    pub(super) is_sending_due: bool,
     received: BTreeMap<NodeId, IpAddr>,
 }
 
@@ -33,7 +33,7 @@ impl Peers {
         for &(peer, ip) in hints {
             let is_usable = !ip.is_unspecified() && (remote.is_loopback() || !ip.is_loopback());
             if peer == from {
-                self.hints.are_due |= socket.listens_on.replace(if is_usable { ip } else { remote }).is_none();
+                self.hints.is_sending_due |= socket.listens_on.replace(if is_usable { ip } else { remote }).is_none();
             } else if is_usable && peer < self.own_id && !self.links.contains_key(&peer) {
                 self.hints.received.insert(peer, ip);
             }
@@ -54,7 +54,8 @@ impl Peers {
                 self.connect_to(now, peer, &name, address, registry);
             }
         }
-        if std::mem::take(&mut self.hints.are_due) && self.dials.keys().any(|peer| self.name_of(*peer).is_some()) {
+        if std::mem::take(&mut self.hints.is_sending_due) && self.dials.keys().any(|peer| self.name_of(*peer).is_some())
+        {
             self.send_hints();
         }
     }

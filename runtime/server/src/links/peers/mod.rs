@@ -325,7 +325,7 @@ impl Peers {
     /// `is_changing` says whether a membership change is still in progress at this member.
     pub(crate) fn check_links(&mut self, now: Time, is_changing: bool, inputs: &mut VecDeque<Input>) {
         self.admission.set_membership_changing(now, is_changing);
-        self.hints.are_due = true;
+        self.hints.is_sending_due = true;
         for (peer, number) in self.links.clone() {
             if let Err(reason) = self.check_certificate(now, number, peer) {
                 self.close(now, number, &reason, inputs);
@@ -755,7 +755,7 @@ impl Peers {
         };
         let socket = self.sockets.get_mut(number).expect("the socket was just read");
         if let LinkEvent::Message(PeerMessage::Hello(hello)) = &event {
-            self.hints.are_due |= socket.hello.replace(hello.clone()).is_none();
+            self.hints.is_sending_due |= socket.hello.replace(hello.clone()).is_none();
         }
         let state = socket.state;
         let has_hello = socket.hello.is_some();

@@ -342,7 +342,7 @@ impl MemberModel {
     }
 
     /// Records the execution of a batch, and checks that it is the next in order.
-    pub fn apply(&mut self, index: Index) -> Result<(), PropertyViolation> {
+    pub fn record_execution(&mut self, index: Index) -> Result<(), PropertyViolation> {
         if index != self.volatile.applied.next() {
             let node = self.node;
             let applied = self.volatile.applied;

@@ -172,7 +172,7 @@ impl Ghost {
     ) -> Result<(), PropertyViolation> {
         self.check_chosen(node, "executes", index, outcome.digest)?;
         self.checks.count(Oracle::Application);
-        self.member(node).apply(index)?;
+        self.member(node).record_execution(index)?;
         self.highest_executed = self.highest_executed.max(index);
         if self.log.execute(node, index, outcome)? {
             self.check_log_time(now, node, index, outcome)?;

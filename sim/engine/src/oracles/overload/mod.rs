@@ -59,7 +59,7 @@ const COPIES_MAX: u64 = 3;
 pub struct Overload {
     /// Whether the oracles apply to this scenario.
     is_enabled: bool,
-    next_sample: Time,
+    next_sample_at: Time,
     has_load_begun: bool,
     /// Whether something other than load has disturbed the cluster: a fault has acted, or a throttled disk or link has
     /// caused an election.
@@ -587,7 +587,7 @@ impl Overload {
 
     #[inline]
     pub fn is_sample_due(&self, now: Time) -> bool {
-        self.is_enabled && self.has_load_begun && now >= self.next_sample
+        self.is_enabled && self.has_load_begun && now >= self.next_sample_at
     }
 
     /// Whether a client should now begin a write that shows whether service has resumed.
@@ -609,7 +609,7 @@ impl Overload {
         }
         self.observe_settling(event);
         let interval = Nanos(event.election_timeouts(1).0 / SAMPLES_PER_TIMEOUT);
-        self.next_sample = self.next_sample.max(event.now - interval) + interval;
+        self.next_sample_at = self.next_sample_at.max(event.now - interval) + interval;
         event.count_check(Oracle::Stability);
         self.check_goodput(event, interval)?;
         self.allow_for_connecting(event, interval);

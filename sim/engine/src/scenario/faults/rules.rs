@@ -7,7 +7,7 @@ pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> 
     match action {
         Action::Rerank(fault) => fault.check(scenario),
         Action::BitRot(fault) => fault.check(),
-        Action::WipeDisk(fault) if !scenario.is_lifecycle => fault.check(scenario),
+        Action::WipeDisk(fault) if !scenario.is_fleet => fault.check(scenario),
         Action::Jump(fault) => fault.check(scenario),
         Action::Replace(fault) => fault.check(scenario),
         _ => Ok(()),
@@ -19,11 +19,11 @@ pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> 
 pub(super) fn check_mode(action: &Action, scenario: &Scenario) -> Result<(), String> {
     match action.parts().map_or("", |(name, _)| name) {
         "start" | "add" | "takeover" | "backup" | "unpack" => {
-            check::require(scenario.is_lifecycle, || "this needs the line \"lifecycle\"".into())
+            check::require(scenario.is_fleet, || "this needs the line \"lifecycle\"".into())
         }
         "wait" | "expect leader" | "crash" | "crash all" | "restart" | "resume" | "partition" | "isolate" | "cut"
         | "heal" | "wipe" | "copy" | "restore" | "clone" => Ok(()),
-        _ => check::require(!scenario.is_lifecycle, || "this does not work with the line \"lifecycle\"".into()),
+        _ => check::require(!scenario.is_fleet, || "this does not work with the line \"lifecycle\"".into()),
     }
 }
 

@@ -69,14 +69,14 @@ impl Fault for Restart {
 impl Fault for Upgrade {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.processes[usize::from(occurrence.node().0)].has_old_binary = Some(false);
-        !world.scenario.is_lifecycle
+        !world.scenario.is_fleet
     }
 }
 
 impl Fault for Downgrade {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.processes[usize::from(occurrence.node().0)].has_old_binary = Some(true);
-        !world.scenario.is_lifecycle
+        !world.scenario.is_fleet
     }
 }
 

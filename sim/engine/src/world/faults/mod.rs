@@ -181,7 +181,7 @@ impl World {
             .target()
             .map(|target| Some(&self.processes[usize::from(self.resolve_target(target, triggering_node)?.0)]));
         match (action, target) {
-            _ if self.scenario.is_lifecycle => "the state of the machines does not allow it at that time",
+            _ if self.scenario.is_fleet => "the state of the machines does not allow it at that time",
             _ if is_rejected && !self.scenario.cluster.is_unsafe => EXCEEDS_FAULT_BUDGET,
             _ if action.targets_by_role() && self.resolve_target(Target::Leader, None).is_none() => {
                 "no member leads at that time"
@@ -215,7 +215,7 @@ impl World {
             Some(found) => found,
             None => None,
         };
-        if self.scenario.is_lifecycle
+        if self.scenario.is_fleet
             && let Some(has_effect) = self.act_on_fleet(&action, target)
         {
             return has_effect;

@@ -3,8 +3,10 @@
 //!
 //! Such a run may have several clusters, forked logs, and two processes of one member. The ghost and the fault budget
 //! assume a single log, so they are disabled. The event queue, disks, partitions, plan and trace are the same as in
-//! other runs. Here `n2` is the name and the address of a machine. The member that runs on that machine may have
-//! another id.
+//! other runs.
+//!
+//! Machines are numbered with the type [`NodeId`], so here `n2` is the name and the address of a machine, and a
+//! `machine_id` is not a member id. The member that runs on a machine may have another id.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -12,7 +14,6 @@
 //! | `sockets` | connections, as the real driver makes them with its [`Gate`] |
 //! | `node` | the loop around a node, and its client |
 //! | `operator` | restores service after the plan, using only what members report |
-//! | `rules` | the oracles |
 //! | `rules` | the oracles |
 
 mod node;

@@ -39,7 +39,7 @@ pub(super) struct Socket {
     /// The latest `Hello` on a connection that is on hold until the node decides whether to admit the peer.
     hello: Option<Box<Hello>>,
     backlog: Vec<Frame>,
-    last_arrival: Time,
+    last_arrival_at: Time,
     pub broken_since: Option<Time>,
     pub was_broken: bool,
 }
@@ -173,8 +173,8 @@ impl World {
         if !is_connected || !socket.backlog.is_empty() {
             return socket.backlog.push(frame);
         }
-        socket.last_arrival = socket.last_arrival.max(now + self.network.notification_delay(from.0, to.0, now.0));
-        let delay = socket.last_arrival.since(now);
+        socket.last_arrival_at = socket.last_arrival_at.max(now + self.network.notification_delay(from.0, to.0, now.0));
+        let delay = socket.last_arrival_at.since(now);
         let message_id = self.next_message_id();
         if self.is_traced() {
             let hello_fields = MessageFields { kind: MessageKind::Hello, view: None, index: None };

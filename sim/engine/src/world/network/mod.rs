@@ -77,7 +77,7 @@ struct Block {
 #[derive(Clone, Copy, Default, Debug)]
 struct Link {
     /// The time of the latest in-order arrival.
-    last_arrival: Time,
+    last_arrival_at: Time,
     in_flight: u16,
     /// The number of active blocks that lose this link's messages.
     lossy_blocks: u16,
@@ -436,7 +436,7 @@ impl Network {
         let delay = choose.duration(settings.delay, Stream::Delay, &[key]) + slowdown + priority_delay;
         let is_stream = from >= self.nodes || to >= self.nodes;
         let mut in_order = true;
-        let mut first_arrival = match effect {
+        let mut first_arrival_at = match effect {
             Some(Delivery::Delay(fixed_delay)) => {
                 in_order = false;
                 now + fixed_delay
@@ -457,16 +457,16 @@ impl Network {
         arrivals.corruption =
             chance(settings.corruption, Stream::Corruption).then(|| choose.u64(Stream::Corruption, &[key, 1]));
         if is_stream {
-            first_arrival = link.last_arrival.max(first_arrival + late_delay.unwrap_or(Nanos::ZERO));
-            arrivals.times[0] = Some(first_arrival);
-            self.links[position].last_arrival = first_arrival;
+            first_arrival_at = link.last_arrival_at.max(first_arrival_at + late_delay.unwrap_or(Nanos::ZERO));
+            arrivals.times[0] = Some(first_arrival_at);
+            self.links[position].last_arrival_at = first_arrival_at;
             return arrivals;
         }
         if in_order {
-            first_arrival = link.last_arrival.max(first_arrival);
-            self.links[position].last_arrival = first_arrival;
+            first_arrival_at = link.last_arrival_at.max(first_arrival_at);
+            self.links[position].last_arrival_at = first_arrival_at;
         }
-        arrivals.times[0] = Some(first_arrival);
+        arrivals.times[0] = Some(first_arrival_at);
         if arrivals.corruption.is_some() {
             return arrivals;
         }

@@ -137,7 +137,7 @@ impl ServingChecks {
         }
     }
 
-    /// Uses up one of the attempts in `unqueued`. Returns false if the write has none left.
+    /// Uses up one of the attempts in `unqueued_attempts`. Returns false if the write has none left.
     fn take_attempt(&mut self, write: RequestKey) -> bool {
         match self.unqueued_attempts.get_mut(&write) {
             Some(attempts) if *attempts > 0 => {

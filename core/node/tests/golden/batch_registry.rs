@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// All batches that appear in a script, on any node and in any incarnation.
 #[derive(Default)]
-pub struct Ledger {
+pub struct BatchRegistry {
     /// The text of each request in the script, keyed by the request's encoded payload.
     request_lines: BTreeMap<Vec<u8>, String>,
     batch_names: BTreeMap<Digest, String>,
@@ -16,7 +16,7 @@ pub struct Ledger {
     chosen: BTreeMap<Index, (Digest, NodeId)>,
 }
 
-impl Ledger {
+impl BatchRegistry {
     /// Records a request, so that its text can appear in the name of a batch.
     pub fn record_request(&mut self, payload: &[u8], line: String) {
         self.request_lines.insert(payload.to_vec(), line);
@@ -78,7 +78,7 @@ impl Ledger {
     }
 
     /// Replaces digests in `text` by the names of their batches. Also removes the state hash, which would make every
-    /// script depend on the service's encoding. [`Ledger::check`] compares the batches instead of the state hashes.
+    /// script depend on the service's encoding. [`BatchRegistry::check`] compares the batches instead of the state hashes.
     pub fn replace_digests(&self, text: &str) -> String {
         let mut text = text.to_string();
         for (digest, name) in &self.batch_names {
