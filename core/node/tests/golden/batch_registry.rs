@@ -78,7 +78,7 @@ impl BatchRegistry {
     }
 
     /// Replaces digests in `text` by the names of their batches. Also removes the state hash, which would make every
-    /// script depend on the service's encoding. [`BatchRegistry::check`] compares the batches instead of the state hashes.
+    /// script depend on the service's encoding. [`BatchRegistry::check`] compares the batches instead.
     pub fn replace_digests(&self, text: &str) -> String {
         let mut text = text.to_string();
         for (digest, name) in &self.batch_names {
