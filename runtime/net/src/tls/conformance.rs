@@ -1,5 +1,8 @@
-//! The rules for a single certificate that Go's `crypto/x509` enforces, and our libraries do not. They ensure that Ios
-//! accepts no certificate that etcd rejects. `cli/ios/compat/chains/` compares the two.
+//! The rules for a single certificate that Go's `crypto/x509` enforces, and our libraries do not.
+//! `cli/ios/compat/chains/` compares Ios with etcd.
+//!
+//! Go's parser is stricter about the values inside some extensions, such as URIs and policies. Such a certificate is
+//! accepted here only if a trusted authority has signed it.
 
 use x509_parser::{
     asn1_rs::{Any, FromDer, Oid, Tag, oid},
