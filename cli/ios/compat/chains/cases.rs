@@ -27,6 +27,10 @@ impl Cases {
         all.add_trusted_leaves();
         all.add_algorithms();
         all.add_revoked();
+        all.add_uris();
+        all.add_extension_values();
+        all.add_malformed_constraints();
+        all.add_constrained_names();
         all
     }
 
@@ -230,6 +234,9 @@ impl Cases {
         self.add_path("root signs with SHA-1", [authority().key(Key::signing_with_sha1()), leaf()]);
         let large_exponent = authority().key(Key::rsa(2048, (1 << 32) + 1));
         self.add_path("intermediate with an RSA exponent of 33 bits", [authority(), large_exponent, leaf()]);
+        let root = self.trust(authority());
+        let unknown_curve = authority().key(Key::secp256k1()).signed_by(&root);
+        self.add("an unneeded certificate has an unknown curve", &[&leaf().signed_by(&root), &unknown_curve]);
     }
 
     fn add_revoked(&mut self) {
@@ -243,6 +250,141 @@ impl Cases {
         self.add("revoked intermediate is trusted, and not sent", &[&leaf().signed_by(&trusted_intermediate)]);
         self.add_path("revoked serial number, of another issuer", [authority(), revoked.template.clone()]);
         self.revocation_list = root.revocation_list(&[&revoked, &intermediate, &trusted_intermediate]);
+    }
+
+    fn add_uris(&mut self) {
+        let holder = |uri: &str| leaf().alternative_names(&[encode(URI, uri)]);
+        for uri in [
+            "spiffe://cluster.local/ns/default/sa/etcd",
+            "https://user:secret@a.example:8443/a%20b?c=d#e",
+            "https://[2001:db8::1]:8443/",
+            "urn:uuid:f81d4fae-7dec-11d0-a765-00a0c91e6bf6",
+            "file:///a",
+            "a/b:c",
+        ] {
+            self.add_path(&format!("ordinary: leaf has the URI `{uri}`"), [authority(), holder(uri)]);
+        }
+        for uri in [
+            "http://[x",
+            "http://[x]",
+            "spiffe://a..b/x",
+            "spiffe://a./x",
+            "http://a b/",
+            "http://a:b/",
+            "http://a^@b/",
+            "http://a/%zz",
+            "http://a/\0",
+            "1http://a/",
+            "//a..b",
+        ] {
+            self.add_path(&format!("leaf has the URI `{}`", uri.escape_debug()), [authority(), holder(uri)]);
+        }
+    }
+
+    fn add_extension_values(&mut self) {
+        let id = |bytes: &[u8]| encode(OBJECT_ID, bytes);
+        let uri = encode(URI, "http://a.example/");
+        let truncated_uri = uri[..uri.len() - 1].to_vec();
+        let policy = |id: Vec<u8>| sequence(&[id]);
+        let access = |method: Vec<u8>| sequence(&[sequence(&[method, uri.clone()])]);
+        let points = |name: &[u8]| sequence(&[sequence(&[encode(0xa0, encode(0xa0, name))])]);
+        let usages = |last: Vec<u8>| sequence(&[id(SERVER_AUTH), id(CLIENT_AUTH), last]);
+        // Go permits components of more than 31 bits only in the identifiers of policies.
+        let large_id = id(&[0x69, 0x88, 0x80, 0x80, 0x80, 0]);
+        let qualifiers = sequence(&[sequence(&[id(UNKNOWN_ID), encode(UTF8_STRING, "notice")])]);
+        let complete = |template: Template| {
+            template
+                .extension(POLICIES, sequence(&[policy(large_id.clone()), sequence(&[id(OCSP), qualifiers.clone()])]))
+                .extension(AUTHORITY_INFO_ACCESS, access(id(OCSP)))
+                .extension(DISTRIBUTION_POINTS, points(&uri))
+                .extension(EXTENDED_KEY_USAGE, usages(id(UNKNOWN_ID)))
+                .extension(INHIBIT_ANY_POLICY, encode(INTEGER, [1]))
+        };
+        let path = [complete(authority()), complete(authority()), complete(leaf())];
+        self.add_path("ordinary: policies, access methods and distribution points", path);
+        for (name, extension, value) in [
+            ("a policy twice", POLICIES, sequence(&[policy(id(UNKNOWN_ID)), policy(id(UNKNOWN_ID))])),
+            ("a policy with a truncated identifier", POLICIES, sequence(&[policy(id(&[0x2a, 0x83]))])),
+            ("a policy that is a number", POLICIES, sequence(&[policy(encode(INTEGER, UNKNOWN_ID))])),
+            ("an access method that is a number", AUTHORITY_INFO_ACCESS, access(encode(INTEGER, OCSP))),
+            ("a usage that is a number", EXTENDED_KEY_USAGE, usages(encode(INTEGER, UNKNOWN_ID))),
+            ("a usage with a component of 32 bits", EXTENDED_KEY_USAGE, usages(large_id.clone())),
+            ("a truncated distribution point", DISTRIBUTION_POINTS, points(&truncated_uri)),
+            ("a truncated authority key identifier", AUTHORITY_KEY_ID, encode(SEQUENCE, [0x80, 2, 1])),
+            ("inhibitAnyPolicy with a wrong tag", INHIBIT_ANY_POLICY, encode(0x82, [1])),
+            ("a key identifier with a padded length", SUBJECT_KEY_ID, vec![OCTET_STRING, 0x81, 1, 1]),
+        ] {
+            self.add_path(&format!("leaf has {name}"), [authority(), leaf().extension(extension, value.clone())]);
+            let path = [authority(), authority().extension(extension, value), leaf()];
+            self.add_path(&format!("intermediate has {name}"), path);
+        }
+    }
+
+    fn add_malformed_constraints(&mut self) {
+        for (name, constraint) in [
+            ("addresses with a gap in the mask", encode(IP_ADDRESS, [10, 0, 0, 0, 255, 0, 255, 0])),
+            ("a domain with an empty label", encode(DNS_NAME, "a..example")),
+            ("a malformed mail address", encode(MAIL_ADDRESS, "a b@a.example")),
+            ("URIs with an IP address", encode(URI, "10.0.0.1")),
+        ] {
+            let value = sequence(&[encode(EXCLUDED_SUBTREES, sequence(&[constraint]))]);
+            let holder = leaf().extension(NAME_CONSTRAINTS, value.clone());
+            self.add_path(&format!("leaf excludes {name}"), [authority(), holder]);
+            let issuer = authority().extension(NAME_CONSTRAINTS, value);
+            self.add_path(&format!("intermediate excludes {name}"), [authority(), issuer, leaf()]);
+        }
+        let issuer = || name_constrained_authority(EXCLUDED_SUBTREES, encode(IP_ADDRESS, [10, 0, 0, 0, 255, 0, 0, 0]));
+        for (tag, name) in [(URI, "urn:a:b"), (URI, "http://10.0.0.1/"), (MAIL_ADDRESS, "a"), (DNS_NAME, "a..b")] {
+            let holder = leaf().alternative_names(&[encode(tag, name)]);
+            self.add_path(&format!("root constrains only addresses, leaf has `{name}`"), [issuer(), holder]);
+        }
+    }
+
+    fn add_constrained_names(&mut self) {
+        for (is_allowed, list, tag, constraint, name) in [
+            (true, PERMITTED_SUBTREES, URI, "a.example", "spiffe://a.example/x"),
+            (true, PERMITTED_SUBTREES, URI, ".a.example", "https://b.A.example:1/x"),
+            (true, EXCLUDED_SUBTREES, URI, "a.example", "spiffe://b.example/a.example"),
+            (false, PERMITTED_SUBTREES, URI, ".a.example", "spiffe://a.example/x"),
+            (false, PERMITTED_SUBTREES, URI, "a.example", "spiffe://ba.example/x"),
+            (false, PERMITTED_SUBTREES, URI, "a.example", "spiffe://a.example@b.example/x"),
+            (false, PERMITTED_SUBTREES, URI, "a.example", "spiffe://b.example#@a.example"),
+            (false, EXCLUDED_SUBTREES, URI, "a.example", "spiffe://b.A.example:1/x"),
+            (false, EXCLUDED_SUBTREES, URI, "b.a.example", "spiffe://*.a.example/x"),
+            (false, EXCLUDED_SUBTREES, URI, "", "spiffe://a.example/x"),
+            (true, PERMITTED_SUBTREES, MAIL_ADDRESS, "a.example", "x@a.example"),
+            (true, PERMITTED_SUBTREES, MAIL_ADDRESS, "x@a.example", "x@A.example"),
+            (true, EXCLUDED_SUBTREES, MAIL_ADDRESS, "x@a.example", "y@a.example"),
+            (false, PERMITTED_SUBTREES, MAIL_ADDRESS, "a.example", "a.example@b.example"),
+            (false, PERMITTED_SUBTREES, MAIL_ADDRESS, "x@a.example", "X@a.example"),
+            (false, EXCLUDED_SUBTREES, MAIL_ADDRESS, "x@a.example", "\"x\"@a.example"),
+            (false, EXCLUDED_SUBTREES, MAIL_ADDRESS, "a.example", "x@b.a.example"),
+        ] {
+            let prefix = if is_allowed { "ordinary: " } else { "" };
+            let verb = if list == PERMITTED_SUBTREES { "permits" } else { "excludes" };
+            let description = format!("{verb} {constraint:?}, leaf has `{name}`");
+            let issuer = || name_constrained_authority(list, encode(tag, constraint));
+            let holder = || leaf().alternative_names(&[encode(tag, name)]);
+            self.add_path(&format!("{prefix}root {description}"), [issuer(), holder()]);
+            self.add_path(&format!("{prefix}intermediate {description}"), [authority(), issuer(), holder()]);
+        }
+
+        let issuer = |domain: &str| name_constrained_authority(PERMITTED_SUBTREES, encode(URI, domain));
+        let inside = encode(URI, "spiffe://a.example/x");
+        let outside = encode(URI, "spiffe://b.example/x");
+        let holder = || leaf().alternative_names(std::slice::from_ref(&inside));
+        self.add_path("ordinary: two issuers permit a URI", [issuer("example"), issuer("a.example"), holder()]);
+        self.add_path("only the lower issuer permits a URI", [issuer("b.example"), issuer("a.example"), holder()]);
+        let path = [issuer("a.example"), leaf().alternative_names(&[inside.clone(), outside.clone()])];
+        self.add_path("root permits only one of two URIs", path);
+        let path = [issuer("a.example"), leaf().alternative_names(&[encode(OTHER_NAME, [0xff]), outside.clone()])];
+        self.add_path("root does not permit the URI after a malformed name", path);
+        let path = [issuer("a.example"), authority().alternative_names(&[outside]), holder()];
+        self.add_path("root does not permit the URI of the intermediate", path);
+        let subtrees = [sequence(&[encode(URI, "a.example")]), sequence(&[encode(DNS_NAME, "other")])];
+        let value = sequence(&[encode(PERMITTED_SUBTREES, subtrees.concat())]);
+        let path = [authority(), authority().critical_extension(NAME_CONSTRAINTS, value), holder()];
+        self.add_path("intermediate permits the URI, but not the DNS name", path);
     }
 }
 

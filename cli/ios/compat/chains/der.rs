@@ -22,7 +22,9 @@ pub const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
 /// The tags of the variants of X.509's `GeneralName`.
 pub const OTHER_NAME: u8 = 0xa0;
+pub const MAIL_ADDRESS: u8 = 0x81;
 pub const DNS_NAME: u8 = 0x82;
+pub const URI: u8 = 0x86;
 pub const IP_ADDRESS: u8 = 0x87;
 
 /// Object identifiers in DER, without tag and length.
@@ -32,8 +34,14 @@ pub const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
 pub const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 17];
 pub const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
 pub const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
+pub const DISTRIBUTION_POINTS: &[u8] = &[0x55, 0x1d, 31];
+pub const POLICIES: &[u8] = &[0x55, 0x1d, 32];
+pub const AUTHORITY_KEY_ID: &[u8] = &[0x55, 0x1d, 35];
 pub const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 36];
-const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
+pub const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
+pub const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 54];
+pub const AUTHORITY_INFO_ACCESS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
+pub const OCSP: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 48, 1];
 pub const ANY_USAGE: &[u8] = &[0x55, 0x1d, 37, 0];
 pub const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 pub const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
@@ -85,6 +93,10 @@ impl Key {
 
     pub fn p521() -> Self {
         Self::generate("EC -pkeyopt ec_paramgen_curve:P-521", "-sha256", algorithm(ECDSA_WITH_SHA256))
+    }
+
+    pub fn secp256k1() -> Self {
+        Self::generate("EC -pkeyopt ec_paramgen_curve:secp256k1", "-sha256", algorithm(ECDSA_WITH_SHA256))
     }
 
     pub fn signing_with_sha1() -> Self {

@@ -1,7 +1,10 @@
 //! Parses the fields that Ios needs from X.509 certificates and revocation lists (RFC 5280). `rustls` does not expose
 //! some of these fields, and cannot read version 1 certificates at all.
 
-use super::conformance;
+use super::{
+    conformance,
+    constraints::{self, Constraint},
+};
 use iosdb_core::message::{Expiry, Holder};
 use rustls::{
     client::verify_server_name,
@@ -56,6 +59,8 @@ pub(super) struct Certificate {
     pub signature: Vec<u8>,
     /// The certificate's DNS names and IP addresses.
     pub names: Vec<HostName>,
+    pub uris: Vec<String>,
+    pub mail_addresses: Vec<String>,
     /// The number of subject alternative names of all kinds.
     pub alternative_name_count: usize,
     pub is_ca: bool,
@@ -63,7 +68,9 @@ pub(super) struct Certificate {
     pub may_sign_certificates: bool,
     /// How many intermediate certificates may follow this one in a path.
     pub path_length_max: Option<usize>,
+    /// The number of name constraints of all kinds.
     pub name_constraint_count: usize,
+    pub uri_and_mail_constraints: Vec<Constraint>,
     /// This and the next two fields hold the results of the functions in [`conformance`].
     pub malformation: Option<&'static str>,
     pub has_unknown_critical_extension: bool,
@@ -160,7 +167,8 @@ impl Certificate {
             signed_part: parsed.tbs_certificate.as_ref().to_vec(),
             signature_algorithm: algorithm_id(&parsed.signature)?,
             signature: parsed.signature_value.data.to_vec(),
-            name_constraint_count: conformance::name_constraint_count(&parsed),
+            name_constraint_count: constraints::subtrees_of(&parsed).count(),
+            uri_and_mail_constraints: constraints::uri_and_mail_constraints(&parsed),
             malformation: conformance::malformation(&parsed),
             has_unknown_critical_extension: conformance::has_unknown_critical_extension(&parsed),
             depends_on_policies: conformance::depends_on_policies(&parsed),
@@ -172,7 +180,7 @@ impl Certificate {
         (certificate.encode()? == **der).then_some(certificate)
     }
 
-    fn encode(&self) -> Option<Vec<u8>> {
+    pub fn encode(&self) -> Option<Vec<u8>> {
         let sequence = |content: &[u8]| Sequence::new(content.into()).to_der_vec().ok();
         let signature = BitString::new(0, &self.signature).to_der_vec().ok()?;
         sequence(&[&self.signed_part[..], &sequence(&self.signature_algorithm)?, &signature].concat())
@@ -184,6 +192,8 @@ impl Certificate {
             match name {
                 GeneralName::DNSName(name) => self.names.push(HostName::Dns((*name).to_owned())),
                 GeneralName::IPAddress(address) => self.names.push(HostName::Ip(address.to_vec())),
+                GeneralName::URI(uri) => self.uris.push((*uri).to_owned()),
+                GeneralName::RFC822Name(address) => self.mail_addresses.push((*address).to_owned()),
                 _ => {}
             }
         }

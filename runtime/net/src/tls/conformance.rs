@@ -1,12 +1,16 @@
 //! The rules for a single certificate that Go's `crypto/x509` enforces, and our libraries do not.
-//! `cli/ios/compat/chains/` compares Ios with etcd.
-//!
-//! Go's parser is stricter about the values inside some extensions, such as URIs and policies. Such a certificate is
-//! accepted here only if a trusted authority has signed it.
+//! `cli/ios/compat/chains/` compares Ios with etcd. The rules for the structure of a certificate are in [`encoding`].
 
+use super::{
+    constraints::subtrees,
+    encoding::{self, DNS_NAME, Element, IP_ADDRESS, MAIL_ADDRESS, NAME_CONSTRAINTS_ID, POLICIES_ID, URI, elements},
+};
+use std::collections::BTreeSet;
 use x509_parser::{
-    asn1_rs::{Any, FromDer, Oid, Tag, oid},
-    prelude::{AttributeTypeAndValue, GeneralName, ParsedExtension, X509Certificate, X509Extension},
+    asn1_rs::{Oid, Tag, oid},
+    prelude::{
+        AlgorithmIdentifier, AttributeTypeAndValue, GeneralName, ParsedExtension, X509Certificate, X509Extension,
+    },
     public_key::PublicKey,
 };
 
@@ -14,26 +18,16 @@ use x509_parser::{
 const EXTENSIONS_MAX: usize = 64;
 /// The first byte of a point on an elliptic curve that is not compressed.
 const UNCOMPRESSED_POINT: u8 = 4;
-/// The tags of the kinds of names that Go understands: mail addresses, DNS names, URIs and IP addresses.
-const KNOWN_NAME_TAGS: [Tag; 4] = [Tag(1), Tag(2), Tag(6), Tag(7)];
-const NAME_CONSTRAINTS: Oid<'static> = oid!(2.5.29.30);
+/// The tags of the kinds of names that Go understands.
+const KNOWN_NAME_TAGS: [u8; 4] = [MAIL_ADDRESS, DNS_NAME, URI, IP_ADDRESS];
+const RSA_KEY: Oid<'static> = oid!(1.2.840.113549.1.1.1);
+const ELLIPTIC_CURVE_KEY: Oid<'static> = oid!(1.2.840.10045.2.1);
+/// P-224, P-256, P-384 and P-521.
+const CURVES: [Oid<'static>; 4] =
+    [oid!(1.3.132.0.33), oid!(1.2.840.10045.3.1.7), oid!(1.3.132.0.34), oid!(1.3.132.0.35)];
+/// X25519 and Ed25519.
+const KEYS_WITHOUT_PARAMETERS: [Oid<'static>; 2] = [oid!(1.3.101.110), oid!(1.3.101.112)];
 const ANY_POLICY: Oid<'static> = oid!(2.5.29.32.0);
-/// The extensions that Go parses.
-const KNOWN_EXTENSIONS: [Oid<'static>; 13] = [
-    oid!(2.5.29.14), // subjectKeyIdentifier
-    oid!(2.5.29.15), // keyUsage
-    oid!(2.5.29.17), // subjectAltName
-    oid!(2.5.29.19), // basicConstraints
-    NAME_CONSTRAINTS,
-    oid!(2.5.29.31),         // cRLDistributionPoints
-    oid!(2.5.29.32),         // certificatePolicies
-    oid!(2.5.29.33),         // policyMappings
-    oid!(2.5.29.35),         // authorityKeyIdentifier
-    oid!(2.5.29.36),         // policyConstraints
-    oid!(2.5.29.37),         // extKeyUsage
-    oid!(2.5.29.54),         // inhibitAnyPolicy
-    oid!(1.3.6.1.5.5.7.1.1), // authorityInfoAccess
-];
 
 /// What is wrong with the encoding of a certificate. The text completes a sentence that begins with "the certificate".
 pub(super) fn malformation(certificate: &X509Certificate<'_>) -> Option<&'static str> {
@@ -50,7 +44,7 @@ pub(super) fn malformation(certificate: &X509Certificate<'_>) -> Option<&'static
         Ok(PublicKey::EC(point)) => point.data().first() == Some(&UNCOMPRESSED_POINT),
         other => other.is_ok(),
     };
-    if !is_key_valid {
+    if !is_key_valid || !has_valid_parameters(&certificate.public_key().algorithm) {
         return Some("has a key that is malformed, compressed, or has an RSA exponent of more than 31 bits");
     }
     let extensions = certificate.extensions();
@@ -60,25 +54,46 @@ pub(super) fn malformation(certificate: &X509Certificate<'_>) -> Option<&'static
     if certificate.extensions_map().is_err() {
         return Some("has the same extension twice");
     }
+    if !encoding::SIGNED_PART.matches_encoding(certificate.tbs_certificate.as_ref()) {
+        return Some("has a field that is badly encoded");
+    }
     extensions.iter().any(is_malformed).then_some("has a malformed extension")
 }
 
+/// Whether the algorithm of a key has the parameters that Go requires for it.
+fn has_valid_parameters(key_algorithm: &AlgorithmIdentifier<'_>) -> bool {
+    let parameters = key_algorithm.parameters.as_ref();
+    if key_algorithm.algorithm == RSA_KEY {
+        parameters.is_some_and(|null| null.tag() == Tag::Null && null.data.is_empty())
+    } else if key_algorithm.algorithm == ELLIPTIC_CURVE_KEY {
+        parameters.is_some_and(|curve| curve.tag() == Tag::Oid && CURVES.iter().any(|id| id.as_bytes() == curve.data))
+    } else {
+        parameters.is_none() || !KEYS_WITHOUT_PARAMETERS.contains(&key_algorithm.algorithm)
+    }
+}
+
 fn is_malformed(extension: &X509Extension<'_>) -> bool {
+    let Some(shape) = encoding::extension_shape(&extension.oid) else { return false };
+    if !shape.matches_encoding(extension.value) {
+        return true;
+    }
     match extension.parsed_extension() {
-        ParsedExtension::ParseError { .. } => KNOWN_EXTENSIONS.contains(&extension.oid),
+        ParsedExtension::ParseError { .. } => true,
         // RFC 5280 forbids marking these as critical.
         ParsedExtension::AuthorityKeyIdentifier(_)
         | ParsedExtension::SubjectKeyIdentifier(_)
         | ParsedExtension::AuthorityInfoAccess(_) => extension.critical,
-        ParsedExtension::NameConstraints(_) => constraint_tags(extension).next().is_none(),
-        ParsedExtension::SubjectAlternativeName(names) => names.general_names.iter().any(|name| match name {
-            GeneralName::RFC822Name(text) | GeneralName::DNSName(text) | GeneralName::URI(text) => !text.is_ascii(),
-            GeneralName::IPAddress(address) => ![4, 16].contains(&address.len()),
-            GeneralName::Invalid(tag, _) => KNOWN_NAME_TAGS.contains(tag),
-            _ => false,
-        }),
+        _ if extension.oid == NAME_CONSTRAINTS_ID => subtrees(extension.value).next().is_none(),
+        _ if extension.oid == POLICIES_ID => has_repeated_policy(extension.value),
         _ => false,
     }
+}
+
+fn has_repeated_policy(value: &[u8]) -> bool {
+    let policies = elements(value).flat_map(Element::children);
+    let mut ids = policies.filter_map(|policy| policy.children().next());
+    let mut seen = BTreeSet::new();
+    !ids.all(|id| seen.insert(id.content))
 }
 
 /// Decodes a part of a name, such as the common name. Returns `None` if its bytes are invalid for its ASN.1 string
@@ -99,7 +114,9 @@ pub(super) fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<St
         Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
         Tag::BmpString => {
             let (pairs, []) = bytes.as_chunks::<2>() else { return None };
-            pairs.iter().map(|pair| char::from_u32(u16::from_be_bytes(*pair).into())).collect()
+            let is_noncharacter = |code: &u16| matches!(code, 0xfdd0..=0xfdef | 0xfffe..);
+            let codes = pairs.iter().map(|pair| u16::from_be_bytes(*pair));
+            codes.map(|code| if is_noncharacter(&code) { None } else { char::from_u32(code.into()) }).collect()
         }
         _ => None,
     }
@@ -113,8 +130,10 @@ pub(super) fn has_unknown_critical_extension(certificate: &X509Certificate<'_>) 
     };
     let is_understood = |extension: &X509Extension<'_>| match extension.parsed_extension() {
         ParsedExtension::SubjectAlternativeName(names) => names.general_names.iter().any(is_known_name),
-        ParsedExtension::NameConstraints(_) => constraint_tags(extension).all(|tag| KNOWN_NAME_TAGS.contains(&tag)),
-        _ => KNOWN_EXTENSIONS.contains(&extension.oid),
+        ParsedExtension::NameConstraints(_) => {
+            subtrees(extension.value).all(|subtree| KNOWN_NAME_TAGS.contains(&subtree.name.tag))
+        }
+        _ => encoding::extension_shape(&extension.oid).is_some(),
     };
     certificate.extensions().iter().any(|extension| extension.critical && !is_understood(extension))
 }
@@ -128,27 +147,5 @@ pub(super) fn depends_on_policies(certificate: &X509Certificate<'_>) -> bool {
             .iter()
             .any(|mapping| mapping.issuer_domain_policy == ANY_POLICY || mapping.subject_domain_policy == ANY_POLICY),
         _ => false,
-    })
-}
-
-pub(super) fn name_constraint_count(certificate: &X509Certificate<'_>) -> usize {
-    let extensions = certificate.extensions().iter().filter(|extension| extension.oid == NAME_CONSTRAINTS);
-    extensions.flat_map(constraint_tags).count()
-}
-
-/// The kind of name of each constraint in the extension `nameConstraints`. This reads the encoding, because
-/// `x509-parser` silently drops a whole list of constraints if it cannot parse one of them.
-fn constraint_tags<'a>(extension: &X509Extension<'a>) -> impl Iterator<Item = Tag> + use<'a> {
-    let lists = elements(extension.value).flat_map(|sequence| elements(sequence.data));
-    let constraints = lists.flat_map(|list| elements(list.data));
-    constraints.filter_map(|constraint| elements(constraint.data).next()).map(|name| name.tag())
-}
-
-/// The DER values that follow one another in `bytes`.
-fn elements(mut bytes: &[u8]) -> impl Iterator<Item = Any<'_>> {
-    std::iter::from_fn(move || {
-        let (rest, element) = Any::from_der(bytes).ok()?;
-        bytes = rest;
-        Some(element)
     })
 }

@@ -5,7 +5,7 @@ use super::*;
 use crate::clock::thread_cpu_time;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, GeneralSubtree, IsCa, Issuer, KeyPair,
-    NameConstraints, date_time_ymd,
+    NameConstraints, SanType, date_time_ymd,
 };
 use rustls::{ClientConnection, ServerConnection};
 use std::{fs, io::Write};
@@ -210,6 +210,34 @@ fn comparisons_with_name_constraints_are_bounded() {
     };
     parties(50).assert_accepted();
     parties(200).assert_rejected(TOO_MUCH_WORK);
+}
+
+#[test]
+fn a_malformed_uri_is_rejected_although_a_trusted_authority_has_signed_it() {
+    let authority = self_signed(authority_params("authority"));
+    let parties = |uri: &str| {
+        let mut params = leaf_params("leaf");
+        params.subject_alt_names.push(SanType::URI(uri.try_into().unwrap()));
+        Parties::new(&[&authority], &[&issue(params, &authority)])
+    };
+    parties("spiffe://a.b/x").assert_accepted();
+    parties("spiffe://a..b/x").assert_rejected("has a malformed extension");
+}
+
+#[test]
+fn an_intermediate_authority_certifies_only_the_mail_addresses_that_it_is_permitted() {
+    let root = self_signed(authority_params("root"));
+    let mut params = authority_params("constrained");
+    let permitted_subtrees = vec![GeneralSubtree::Rfc822Name("a.example".to_owned())];
+    params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+    let intermediate = issue(params, &root);
+    let parties = |address: &str| {
+        let mut params = leaf_params("leaf");
+        params.subject_alt_names.push(SanType::Rfc822Name(address.try_into().unwrap()));
+        Parties::new(&[&root], &[&issue(params, &intermediate), &intermediate])
+    };
+    parties("x@a.example").assert_accepted();
+    parties("x@b.example").assert_rejected("may not certify");
 }
 
 #[test]

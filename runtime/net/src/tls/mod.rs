@@ -7,9 +7,12 @@
 mod certificate;
 mod client;
 mod conformance;
+mod constraints;
+mod encoding;
 mod expiry;
 #[cfg(test)]
 mod hostile_tests;
+mod names;
 #[cfg(feature = "etcd-tls")]
 mod p521;
 mod peers;

@@ -8,11 +8,12 @@
 //!   the same rules to trusted certificates as to intermediate ones.
 //!
 //! Therefore this module searches for the path, within [`WORK_MAX`], and applies Go's rules to it. Then `webpki`
-//! validates that one path, which adds strict parsing and name constraints.
+//! validates that one path, which adds strict parsing, and the name constraints that [`constraints`] leaves to it.
 
 use super::{
     HOW_TO_ISSUE, NEVER_EXPIRES,
     certificate::{Certificate, Usage},
+    constraints,
     provider::provider,
     verify::reject,
 };
@@ -22,7 +23,7 @@ use rustls::{
         AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm, UnixTime, alg_id,
     },
 };
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, anchor_from_trusted_cert};
 
 /// The work that one chain may cause. A unit is about a microsecond of CPU time in a release build. The work is
@@ -37,6 +38,7 @@ const PARSED_BYTES_PER_UNIT: usize = 4;
 const HASHED_BYTES_PER_UNIT: usize = 256;
 /// The maximum number of intermediate certificates in a path. `webpki` has the same limit.
 const INTERMEDIATES_MAX: usize = 6;
+const NAME_NOT_PERMITTED: &str = "has a name that its issuers may not certify";
 
 /// The trusted certificates. Each is trusted as itself. Only an authority may also issue other certificates.
 #[derive(Debug)]
@@ -210,7 +212,10 @@ impl<'a> PathSearch<'a, '_> {
         if path[0].is_version_1 {
             return if path[1].name_constraint_count == 0 { Ok(()) } else { reject("is subject to name constraints") };
         }
-        self.charge_work(webpki_work(path))?;
+        self.charge_work(name_constraint_work(path))?;
+        if !constraints::are_satisfied(path) {
+            return reject(NAME_NOT_PERMITTED);
+        }
         validate_with_webpki(path, self.now)
     }
 
@@ -305,8 +310,9 @@ fn signature_work(issuer: &Certificate) -> usize {
     }
 }
 
-/// The work of [`validate_with_webpki`]. It compares each name constraint with each name further down the path.
-fn webpki_work(path: &[&Certificate]) -> usize {
+/// The work of [`constraints::are_satisfied`] and [`validate_with_webpki`]. They compare each name constraint with each
+/// name further down the path.
+fn name_constraint_work(path: &[&Certificate]) -> usize {
     let mut work = 0;
     let mut names_below = 0;
     for certificate in path {
@@ -317,8 +323,10 @@ fn webpki_work(path: &[&Certificate]) -> usize {
     work
 }
 
-/// Validates a path whose signatures and extended key usages are already verified.
+/// Validates a path whose signatures, extended key usages, URIs and mail addresses are already verified.
 fn validate_with_webpki(path: &[&Certificate], now: UnixTime) -> Result<(), Error> {
+    let path: Option<Vec<_>> = path.iter().copied().map(constraints::hide_from_webpki).collect();
+    let path = &path.ok_or(CertificateError::BadEncoding)?[..];
     let encoded: Vec<CertificateDer<'_>> = path.iter().map(|certificate| certificate.der[..].into()).collect();
     let [leaf, intermediates @ .., trusted] = &encoded[..] else { unreachable!("a path has two ends") };
     let all_algorithms = provider().signature_verification_algorithms.all;
@@ -331,7 +339,7 @@ fn validate_with_webpki(path: &[&Certificate], now: UnixTime) -> Result<(), Erro
     };
     match validate() {
         Ok(()) => Ok(()),
-        Err(webpki::Error::NameConstraintViolation) => reject("has a name that its issuers may not certify"),
+        Err(webpki::Error::NameConstraintViolation) => reject(NAME_NOT_PERMITTED),
         Err(error) => reject(format_args!("has an invalid chain: {error}")),
     }
 }
@@ -340,7 +348,7 @@ fn validate_with_webpki(path: &[&Certificate], now: UnixTime) -> Result<(), Erro
 #[derive(Debug)]
 struct VerifiedSignatures<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
-    path: &'a [&'a Certificate],
+    path: &'a [Cow<'a, Certificate>],
 }
 
 impl SignatureVerificationAlgorithm for VerifiedSignatures<'_> {
