@@ -112,6 +112,20 @@ impl ClusterWithVictim {
         assert_eq!(http::get(self.cluster.http_address(self.victim), "/readyz").0, 503, "the member has recovered");
     }
 
+    /// Checks that `etcdctl snapshot save` fails with an explanation, instead of retrying until its timeout. It
+    /// succeeds while the slow link leaves the victim without a leader, so it may have to be repeated.
+    fn check_snapshot_is_rejected(&self) {
+        let file = self.cluster.root.path().join("outdated.db");
+        let mut save = self.etcdctl(&[self.victim], &["snapshot", "save", "--command-timeout=20s"]);
+        save.arg(file);
+        eventually_within(Duration::from_secs(60), "the snapshot is rejected", || {
+            let output = save.output().unwrap();
+            let errors = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.success() || errors.contains("snapshot would lack recent writes"), "{errors}");
+            !output.status.success()
+        });
+    }
+
     /// Checks that new watchers see a write that the victim does not have.
     fn check_watchers_are_served(&self) {
         self.cluster.ios(&["put", "watched", "value"]);
@@ -143,6 +157,7 @@ fn clients_avoid_a_member_that_falls_behind() {
     setup.check_watchers_are_served();
     setup.await_far_behind_victim();
     setup.check_clients_are_served();
+    setup.check_snapshot_is_rejected();
 }
 
 #[test]

@@ -119,6 +119,16 @@ pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no lead
 pub(crate) const CATCHING_UP: Error =
     Error::new(Unavailable, "this member is catching up with the leader; retry at another member")
         .with_kind(Kind::Rejected);
+pub(crate) const SNAPSHOT_WOULD_BE_STALE: Error = Error::new(
+    Unavailable,
+    "this member is behind the leader, so its snapshot would lack recent writes; retry at another member",
+)
+.with_kind(Kind::Rejected);
+pub(crate) const SNAPSHOT_STALLED: Error = Error::new(
+    Unavailable,
+    "this member makes no progress with its snapshot; check its disk, or retry at another member",
+)
+.with_kind(Kind::Rejected);
 // After this error, etcd's Go client repeats the request at its next endpoint, even if the request is a write. So
 // return it only for calls that have had no effect.
 pub(crate) const NO_CONNECTION: Error =

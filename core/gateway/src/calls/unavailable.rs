@@ -13,12 +13,12 @@
 
 use super::{Call, inbox::Completion};
 use crate::{
-    error::{self, Code, Error},
+    error::{self, Code, Error, Kind},
     grpc::GoClient,
     ids::RequestId,
     sessions::Submission,
 };
-use iosdb_core::{Nanos, Time, Unavailability, Unavailable};
+use iosdb_core::{Nanos, Revision, Time, Unavailability, Unavailable, client::ExecutionMode};
 use std::{future::poll_fn, pin::pin, task::Poll};
 
 /// Calls of etcd's Go client are rejected once the member has been unavailable for this long. Most elections end
@@ -39,6 +39,9 @@ const DELAY_MAX: Nanos = Nanos::millis(250);
 /// Without a leader, the whole cluster may be unavailable. This longer bound lets a call outlast an outage of more than
 /// a minute, if its deadline permits. It also applies to a call that has no deadline.
 const LEADERLESS_DELAY_MAX: Nanos = Nanos::millis(900);
+
+/// How long a snapshot call waits for its member to catch up. A restarted member usually needs less.
+const SNAPSHOT_CATCH_UP_TIMEOUT: Nanos = Nanos::secs(3);
 
 /// How often a new watch stream checks whether the member has caught up.
 const CATCH_UP_POLL_INTERVAL: Nanos = Nanos::millis(20);
@@ -149,6 +152,39 @@ impl Call {
             result
         })
         .await
+    }
+
+    /// The revision that a snapshot must include: that of the cluster, or without a leader that of this member. Fails
+    /// if the member has a leader but stays behind it, or is a learner.
+    pub async fn snapshot_revision(&self) -> Result<Revision, Error> {
+        // This turns off the usual rejection, so the request is retried while the member catches up.
+        self.inbox.borrow_mut().has_had_effect = true;
+        let give_up_at = self.now() + SNAPSHOT_CATCH_UP_TIMEOUT;
+        // Use a write, not a read. A member cannot take a snapshot of an empty log, and the write adds a log entry.
+        let mut request = pin!(self.current_or_local_revision(ExecutionMode::Write));
+        poll_fn(|context| {
+            let result = request.as_mut().poll(context);
+            if result.is_pending()
+                && let Some(Unavailability { reason, since, .. }) = self.unavailability()
+                && matches!(reason, Unavailable::CatchingUp | Unavailable::Lagging)
+                && self.check_or_set_timer(give_up_at.max(since + GO_CLIENT_GRACE))
+            {
+                return Poll::Ready(Err(error::SNAPSHOT_WOULD_BE_STALE));
+            }
+            result
+        })
+        .await
+    }
+
+    /// The error with which a snapshot call ends because of `cause`. `etcdctl snapshot save` has a single endpoint and
+    /// no timeout, and retries after every `UNAVAILABLE`, so it would hang at a member that cannot serve it. Therefore
+    /// the Go client gets a code that it does not retry.
+    pub fn snapshot_error(&self, cause: Error) -> Error {
+        if self.options.go_client.is_some() && matches!(cause.kind, Kind::Rejected | Kind::Learner) {
+            Error { code: Code::FailedPrecondition, ..cause }
+        } else {
+            cause
+        }
     }
 
     /// Returns, after a short delay, the error that makes the Go client retry at its next endpoint.

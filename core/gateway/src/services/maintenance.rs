@@ -132,12 +132,10 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
 
 /// Sends a backup of this member's state, which includes every write that was acknowledged before the call. If there is
 /// no leader, the backup contains only what this member has applied. That way, data can be saved even from a cluster
-/// without a quorum.
+/// without a quorum. A member that has a leader but stays behind it rejects the call.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.next_message().await.ok_or(error::MISSING_REQUEST)?;
-    // Get the revision with a write, not a read. A member cannot take a snapshot of an empty log, and the write
-    // adds a log entry.
-    let current = call.current_or_local_revision(ExecutionMode::Write).await?;
+    let current = call.snapshot_revision().await.map_err(|error| call.snapshot_error(error))?;
     if call.with_member_status(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);
     }
@@ -228,7 +226,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
         }
         call.sleep(RETRY_DELAY).await;
     }
-    Err(error::TIMED_OUT)
+    Err(call.snapshot_error(error::SNAPSHOT_STALLED))
 }
 
 async fn snapshot_block(call: &Call, meta: SnapshotMeta, number: u64) -> Result<Bytes, Error> {

@@ -6,8 +6,8 @@ use crate::{
     messages::{
         etcdserverpb::{
             LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
-            PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchCreateRequest, WatchRequest,
-            WatchResponse, watch_request::RequestUnion,
+            PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+            WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
         },
         v3lockpb::{LockRequest, LockResponse},
     },
@@ -54,6 +54,10 @@ impl World {
         let create = WatchCreateRequest { key: bytes("k"), start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         self.start("/etcdserverpb.Watch/Watch", GO_CLIENT, &request)
+    }
+
+    fn start_snapshot(&mut self, headers: Headers) -> TestCall {
+        self.start("/etcdserverpb.Maintenance/Snapshot", headers, &SnapshotRequest {})
     }
 
     /// Advances the time in small steps, so that every timer fires on time.
@@ -291,4 +295,67 @@ fn learner_uses_the_error_code_of_the_clients_version() {
     let mut put = world.start_put(&[("client-api-version", "3.4")]);
     world.wait_millis(80);
     assert_eq!(world.error_of(&mut put), retry_elsewhere_error());
+}
+
+#[test]
+fn snapshot_at_a_member_that_stays_behind_fails_with_an_error_that_the_go_client_does_not_retry() {
+    for reason in [Unavailable::CatchingUp, Unavailable::Lagging] {
+        for (headers, expected_code) in [(GO_CLIENT, Code::FailedPrecondition), (OTHER_CLIENT, Code::Unavailable)] {
+            let mut world = World::new();
+            world.put("k", "v");
+            world.become_unavailable(reason);
+            let mut snapshot = world.start_snapshot(headers);
+            world.wait_millis(3010);
+            let (code, text) = world.error_of(&mut snapshot).unwrap();
+            assert!(code == expected_code && text.contains("snapshot would lack recent writes"), "{text}");
+        }
+    }
+}
+
+#[test]
+fn snapshot_fails_although_the_lagging_member_has_forwarded_its_write() {
+    let mut world = World::new();
+    world.put("k", "v");
+    world.stalled_requests = Some(Vec::new());
+    let mut snapshot = world.start_snapshot(GO_CLIENT);
+    world.become_unavailable(Unavailable::Lagging);
+    world.wait_millis(3010);
+    assert_eq!(world.error_of(&mut snapshot).map(|(code, _)| code), Some(Code::FailedPrecondition));
+}
+
+#[test]
+fn snapshot_succeeds_if_the_member_soon_catches_up_or_loses_its_leader() {
+    for loses_leader in [false, true] {
+        let mut world = World::new();
+        world.put("k", "v");
+        world.become_unavailable(Unavailable::CatchingUp);
+        let mut snapshot = world.start_snapshot(GO_CLIENT);
+        world.wait_millis(2000);
+        if loses_leader {
+            world.become_unavailable(Unavailable::NoLeader);
+        } else {
+            world.unavailability = None;
+        }
+        world.wait_millis(1500);
+        assert!(snapshot.next::<SnapshotResponse>(&mut world).is_some(), "{:?}", snapshot.failure());
+    }
+}
+
+#[test]
+fn snapshot_at_a_learner_fails_with_an_error_that_the_go_client_does_not_retry() {
+    let mut world = World::new();
+    world.put("k", "v");
+    world.role = ReportedRole::Learner;
+    let mut snapshot = world.start_snapshot(GO_CLIENT);
+    assert_eq!(world.error_of(&mut snapshot).map(|(code, _)| code), Some(Code::FailedPrecondition));
+}
+
+#[test]
+fn snapshot_at_a_member_with_a_blocked_disk_fails_with_an_error_that_the_go_client_does_not_retry() {
+    let mut world = World::new();
+    world.snapshot_written = Some(0);
+    let mut snapshot = world.start_snapshot(GO_CLIENT);
+    world.wait_millis(30_100);
+    let (code, text) = world.error_of(&mut snapshot).unwrap();
+    assert!(code == Code::FailedPrecondition && text.contains("check its disk"), "{text}");
 }
