@@ -160,7 +160,7 @@ fn to_etcd_request(command: &StoreCommand, serializable: bool) -> Request {
             let failure = to_txn_branch([exists(key)]);
             Request::RequestTxn(TxnRequest { compare: vec![compare], success, failure })
         }
-        StoreCommand::Append { .. } => unreachable!("the store has no append operation, so the load draws none"),
+        StoreCommand::Append { .. } => unreachable!("the store has no append operation, so the load generates none"),
     }
 }
 

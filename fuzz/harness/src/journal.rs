@@ -150,7 +150,7 @@ fn check_node(directory: Directory, seal: Seal) {
     let is_log_short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| has_short_log(&recovered));
     let mut cluster = match start(directory, seal) {
         Ok(cluster) => cluster,
-        Err(OpenError::Option(_) | OpenError::NotAMember(_)) => panic!("a valid configuration was refused"),
+        Err(OpenError::Option(_) | OpenError::NotAMember(_)) => panic!("a valid configuration was rejected"),
         Err(_) => return,
     };
     if !is_log_short {

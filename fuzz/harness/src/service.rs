@@ -56,7 +56,7 @@ fn check_line(line: &str) {
     assert_eq!(parts.concat(), request, "splitting the request changed its bytes");
     match sample_store().check(access, &request) {
         Ok(()) | Err(RequestError::TooLarge { .. }) => check_request(&request),
-        Err(error) => panic!("{line:?} became a request that is refused: {error:?}"),
+        Err(error) => panic!("{line:?} became a request that is rejected: {error:?}"),
     }
 }
 

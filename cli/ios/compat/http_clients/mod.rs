@@ -80,7 +80,7 @@ impl Client {
     fn send_request(&self, method: &str, path: &str, body: &str) -> HttpResponse {
         let mut child = self.command(method, path, body).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let status_line = lines.next().unwrap_or_else(|| panic!("no answer to {method} {path}: {self:?}"));
+        let status_line = lines.next().unwrap_or_else(|| panic!("no response to {method} {path}: {self:?}"));
         let status_fields: Vec<&str> = status_line.split(' ').collect();
         assert!(status_fields[0].starts_with(self.version), "{status_line}: {self:?}");
         let head = lines.by_ref().take_while(|line| !line.is_empty());

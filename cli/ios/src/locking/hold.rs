@@ -222,7 +222,7 @@ impl LockHolder<'_> {
 
     /// Runs the command, and returns when all its processes have exited.
     fn supervise(&mut self, launcher: &Launcher, holding: &LockOwnership) -> Result<CommandExit, CommandError> {
-        let fence = holding.fence.as_ref().expect("a claim with a target has a fence");
+        let fence = holding.fence.as_ref().expect("a lock request with a target has a fence");
         let token = OsString::from(fence.token.to_string());
         let environment = [("IOS_LOCK_TOKEN", token), ("IOS_LOCK_KEY", OsStr::from_bytes(&fence.key).to_owned())];
         let sender = self.sender.clone();

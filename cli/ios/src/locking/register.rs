@@ -92,7 +92,7 @@ fn supervise(
                 command.stop(GRACE_MAX);
                 replaced_error = Some(error);
             }
-            LockEvent::Report(_) => unreachable!("`ios register` runs no claim that could report"),
+            LockEvent::Report(_) => unreachable!("`ios register` runs no lock request that could report"),
         }
     }
 }

@@ -299,7 +299,7 @@ impl Call {
         }
         if fields.is_empty() || length <= COPIED_BYTES_MAX {
             let mut message = Vec::with_capacity(length);
-            head.encode(&mut message).expect("a vector has room");
+            head.encode(&mut message).expect("a vector grows as needed");
             fields.iter().for_each(|field| message.extend_from_slice(field));
             self.reply_part(ReplyPart::Whole(message.into()));
         } else {

@@ -245,7 +245,7 @@ fn encode_transaction(transaction: &TxnRequest, strategy: ReadStrategy, compacte
 fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> Vec<u8> {
     let mut out = Vec::new();
     for operation in list {
-        match operation.request.as_ref().expect("`check` refuses an empty operation") {
+        match operation.request.as_ref().expect("`check` rejects an empty operation") {
             // Outside of a transaction, etcd treats a negative revision as the current one. Inside a transaction, a
             // negative revision below `compacted` counts as compacted.
             Request::RequestRange(range) if range.revision < compacted.min(0) => {
@@ -353,7 +353,7 @@ impl TxnDecoder<'_> {
         let mut responses = Vec::with_capacity(operations.len());
         for operation in operations {
             let mut next = || results.next().ok_or(error::UNEXPECTED_REPLY);
-            let response = match operation.request.as_ref().expect("`check` refuses an empty operation") {
+            let response = match operation.request.as_ref().expect("`check` rejects an empty operation") {
                 Request::RequestRange(range) => {
                     let partial = ranges::decode_results(range, self.strategy, reply, &mut results)?;
                     if partial.is_complete() {

@@ -55,7 +55,7 @@ impl JsonClient {
         let (status, body) = self.post(path, "", &request.to_string());
         let mut response: Value = serde_json::from_str(&body).unwrap_or_else(|_| panic!("no JSON: {body}"));
         if status == 200 {
-            let header = response.as_object_mut().unwrap().remove("header").expect("each answer has a header");
+            let header = response.as_object_mut().unwrap().remove("header").expect("each response has a header");
             assert_eq!(header["cluster_id"], "5");
         }
         response

@@ -21,7 +21,7 @@ fn config(node: u8, batch_size: usize) -> NodeConfig {
     let spec =
         ConfigurationSpec { members, window: IN_FLIGHT_MAX, session_ttl: Nanos::secs(3600), ..Default::default() };
     let options = Options { max_batch: batch_size, ..Options::default() };
-    NodeConfig { node: NodeId(node), configuration: Configuration::new(spec).expect("the draft is valid"), options }
+    NodeConfig { node: NodeId(node), configuration: Configuration::new(spec).expect("the spec is valid"), options }
 }
 
 fn formatted_disk(node: u8, config: &NodeConfig) -> RamDisk {

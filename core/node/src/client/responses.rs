@@ -333,7 +333,7 @@ impl Client {
             return;
         }
         self.record_success(context, source, tag);
-        let sent_at = self.end_session_request().expect("an answered session request was sent");
+        let sent_at = self.end_session_request().expect("a session request with a response was sent");
         self.session = Some(Session::new(id, ttl, sent_at, context.now));
         context.emit_event(ClientEvent::Registered { session: id });
     }

@@ -594,6 +594,6 @@ fn response_for(request: RequestKey, result: CommandResult) -> ClientResponse {
             ClientResponse::Registered { tag, session, ttl }
         }
         (RequestKey::Tag(tag), CommandResult::Done) => ClientResponse::Done { tag },
-        (request, result) => unreachable!("{result:?} does not answer {request:?}"),
+        (request, result) => unreachable!("{result:?} is not a result of {request:?}"),
     }
 }

@@ -169,7 +169,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         let write = Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload };
         match self.request(id, ClientRequest::new(0, write)) {
             Some(ClientResponse::Written { payload, .. }) => payload,
-            other => panic!("{id} answers a write with {other:?}"),
+            other => panic!("{id} responds to a write with {other:?}"),
         }
     }
 
@@ -177,7 +177,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
     pub fn register(&mut self, id: NodeId) -> SessionId {
         match self.request(id, ClientRequest::new(1, Body::Register)) {
             Some(ClientResponse::Registered { session, .. }) => session,
-            other => panic!("{id} answers a registration with {other:?}"),
+            other => panic!("{id} responds to a registration with {other:?}"),
         }
     }
 

@@ -55,7 +55,7 @@ impl StepObserver for Rejections {
         for output in step.outputs {
             match output {
                 Output::Event(NodeEvent::Executed { sequence: Sequence(2), .. }) => {
-                    panic!("a refused write was executed")
+                    panic!("a rejected write was executed")
                 }
                 Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => {
                     self.0.push(rejection.clone())

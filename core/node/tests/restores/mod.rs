@@ -99,7 +99,7 @@ fn a_restored_cluster_rejects_old_sessions_and_revisions() {
     assert_eq!(leader(new).service().revision().0, UNIX_NS / 1000);
     // Open a new session first, so that the test would notice if it reused the id of the old one.
     let read = next_write(new, Operation::Range(Range { at: status.revision, ..Range::new(Keys::ALL) }));
-    let ClientResponse::Written { payload, .. } = send_request(new, read) else { panic!("a read is refused") };
+    let ClientResponse::Written { payload, .. } = send_request(new, read) else { panic!("a read is rejected") };
     assert!(matches!(Reply::decode(&payload), Ok(Reply::Rejected(ExecutionError::Compacted(_)))));
     assert!(matches!(
         send_request(new, Body::KeepAlive { session }),

@@ -83,7 +83,7 @@ impl World {
 
     fn send_request(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Rejection> {
         let request = ClientRequest::new(1, body).with_caller(Caller::ANONYMOUS.with_user(user).unwrap());
-        match self.cluster.request(id, request).expect("the member answers") {
+        match self.cluster.request(id, request).expect("the member responds") {
             ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. } => {
                 Err(Rejection::Denied(denial.kind()))
             }

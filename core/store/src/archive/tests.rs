@@ -213,7 +213,7 @@ fn base_and_page() -> (Store, Period, Vec<u8>) {
     let mut bytes = Vec::new();
     let read = BackupRequest::Read { position: 0, time: UnixTime(1000) };
     store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
-    let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { panic!("refused") };
+    let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { panic!("rejected") };
     let OperationReply::Stream(page) = outcomes[0] else { panic!("not a page") };
     page.encode(&mut bytes);
     (base, Period { start: Point { position: 0, ..point(1) }, end: page.end }, bytes)

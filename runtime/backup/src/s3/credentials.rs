@@ -74,7 +74,7 @@ pub fn current(network: &Network) -> Result<Key, CredentialsError> {
 /// Queries the source again after the server has rejected a key. Returns whether there is a different key now.
 pub fn replace(rejected: &Key, network: &Network) -> Result<bool, CredentialsError> {
     let mut current = CACHED_KEY.lock().unwrap_or_else(PoisonError::into_inner);
-    let current = current.as_mut().expect("the refused key was the current one");
+    let current = current.as_mut().expect("the rejected key was the current one");
     if current.key == *rejected {
         current.renew(network)?;
     }

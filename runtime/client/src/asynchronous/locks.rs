@@ -62,7 +62,7 @@ impl Lock {
             return Err(StoreError::Invalid(format!("a semaphore has from 1 to {PERMITS_MAX} permits, not {permits}")));
         }
         let (lease, fence) = Lease::acquire(&self.store, Some(self.target), self.ttl, self.wait_timeout).await?;
-        Ok(LockGuard { lease, fence: fence.expect("a claim with a target has a fence") })
+        Ok(LockGuard { lease, fence: fence.expect("a lock request with a target has a fence") })
     }
 }
 

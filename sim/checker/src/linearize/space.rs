@@ -51,7 +51,7 @@ impl StateSpace {
     pub fn step(&mut self, component: &mut Component<'_>, op: usize, state: u32) -> Option<u32> {
         if self.is_register {
             let CompiledCommand::Key(key, action) = component.commands[component.ops[op].commands.0 as usize] else {
-                unreachable!("each operation of a register is one verb on its key")
+                unreachable!("each operation of a register is one command on its key")
             };
             return apply(&mut component.values, key, action, state);
         }

@@ -147,7 +147,7 @@ pub fn html(diagram: &impl Serialize) -> String {
     let mut rest = PAGE;
     for (placeholder, part) in parts {
         let (before, after) =
-            rest.split_once(placeholder).expect("the template has a place for each part, in this order");
+            rest.split_once(placeholder).expect("the template has a placeholder for each part, in this order");
         page.push_str(before);
         page.push_str(&part);
         rest = after;

@@ -112,7 +112,7 @@ pub(super) fn generate_liveness(rng: &mut Sampler, cluster: &Cluster) -> Livenes
         // An empty `nodes` list means that all members are stable.
         return Liveness::StableMembers { nodes: Vec::new(), within };
     }
-    let configuration = cluster.configuration().expect("the generator draws valid clusters");
+    let configuration = cluster.configuration().expect("generated clusters are valid");
     let quorums = configuration.quorums();
     for _ in 0..cluster.nodes {
         let candidate = rng.range(0, stable.len() as u64 - 1) as usize;
@@ -345,7 +345,7 @@ pub(super) fn wipe_non_stable_member(rng: &mut Sampler, scenario: &mut Scenario)
 /// Sometimes makes one member's disk lie about syncs until a power loss. This happens once or twice in the run. A
 /// member's disk may lie only if every phase 1 quorum intersects every phase 2 quorum in some other member.
 pub(super) fn add_lying_disk(rng: &mut Sampler, scenario: &mut Scenario) {
-    let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
+    let configuration = scenario.cluster.configuration().expect("generated clusters are valid");
     let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     if !quorums_share_reliable_disk(&configuration, NodeSet::EMPTY.with(node)) || rng.one_in(4) {
         return;
@@ -371,7 +371,7 @@ pub(super) fn add_lying_disk(rng: &mut Sampler, scenario: &mut Scenario) {
 ///   reject the member. So this is done only to a non-stable member.
 pub(super) fn restore_old_disk_copy(rng: &mut Sampler, scenario: &mut Scenario) {
     let stable = scenario.stable_members();
-    let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
+    let configuration = scenario.cluster.configuration().expect("generated clusters are valid");
     let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let undetectable = quorums_share_reliable_disk(&configuration, NodeSet::only(node)) && rng.coin();
     if rng.coin() || !undetectable && stable.contains(&node) {

@@ -24,7 +24,7 @@ pub(super) fn protocol_scenario(registry: &Registry, rng: &mut Sampler, seed: u6
     let kinds = choose_fault_kinds(rng, FaultChancesInEighths::PROTOCOL, has_lease);
     let mut cluster = std::iter::repeat_with(|| generate_cluster(rng, seed))
         .find(|candidate| candidate.nodes <= NODES_MAX)
-        .expect("the draws never end");
+        .expect("the iterator of samples is infinite");
     cluster.clients = cluster.clients.min(2);
     cluster.client_retry = Nanos::millis(rng.range(10, 20) * 10);
     cluster.client_backoff = SLOW_BACKOFF;

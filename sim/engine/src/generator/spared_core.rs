@@ -75,7 +75,7 @@ pub(super) fn spare_stable_members(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// A set of members that may all fail at once, because the remaining members contain a quorum of each phase.
 fn pick_non_stable_members(rng: &mut Sampler, scenario: &Scenario) -> NodeSet {
-    let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
+    let configuration = scenario.cluster.configuration().expect("generated clusters are valid");
     let quorums = configuration.quorums();
     let first = rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8;
     let mut stable = quorums.members();

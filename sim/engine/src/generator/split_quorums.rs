@@ -12,7 +12,7 @@ use iosdb_core::{Delegate, Nanos, NodeId, View};
 const FIRST_VIEW: Option<View> = Some(View { round: 1, node: NodeId(0) });
 
 pub(super) fn add_split_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
-    let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
+    let configuration = scenario.cluster.configuration().expect("generated clusters are valid");
     match (configuration.quorums().smallest_phase2_quorum(), scenario.cluster.options.delegate) {
         // With a quorum of at most two, the leader and any one other member already choose the batch.
         (..3, _) => {}

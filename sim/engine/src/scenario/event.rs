@@ -147,7 +147,7 @@ impl MessageFields {
             PeerMessage::Pong { .. } => (MessageKind::Pong, None, None),
             PeerMessage::Clock(_) => (MessageKind::Clock, None, None),
             PeerMessage::Launched(_) => (MessageKind::Launched, None, None),
-            PeerMessage::ClusterQuery(_) => unreachable!("a node sends no survey"),
+            PeerMessage::ClusterQuery(_) => unreachable!("a node sends no cluster query"),
             PeerMessage::Standing(_) => (MessageKind::Standing, None, None),
             PeerMessage::Refused { .. } => (MessageKind::Refused, None, None),
             PeerMessage::PreVote { view, .. } => (MessageKind::PreVote, Some(*view), None),

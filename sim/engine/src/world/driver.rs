@@ -449,7 +449,7 @@ impl World {
         if let Some(bits) = arrivals.corruption {
             self.network.record_arrival(from.0, to.0);
             self.check_corrupted_frame(&message, bits);
-            let due_at = arrivals.iter().next().expect("a damaged message arrives exactly once");
+            let due_at = arrivals.iter().next().expect("a corrupted message arrives exactly once");
             return self.break_link(due_at, from, to, bits);
         }
         let mut times = arrivals.iter();

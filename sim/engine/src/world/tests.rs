@@ -375,7 +375,7 @@ fn detects_missed_liveness_deadline() {
     // The stable members are healed, but their links cannot deliver a reply in so short a time.
     let mut scenario = fault_free_scenario();
     scenario.liveness = Liveness::StableMembers { nodes: Vec::new(), within: Nanos::micros(10) };
-    let violation = run(&scenario).violation.expect("the deadline is too short for any answer");
+    let violation = run(&scenario).violation.expect("the deadline is too short for any response");
     assert_eq!(violation.oracle, Oracle::Liveness);
 }
 

@@ -367,7 +367,7 @@ impl World {
             Body::Read { payload, .. } => {
                 ClientResponse::Read { tag: *tag, revision: Revision(self.revision), payload: payload.clone() }
             }
-            _ => unreachable!("other requests are answered at once, or are never sent in this test"),
+            _ => unreachable!("other requests get a response at once, or are never sent in this test"),
         }
     }
 }
@@ -380,7 +380,7 @@ fn check_outcome(world: &World, number: usize) -> &'static str {
     assert!(completed_at <= deadline, "operation {number} completes by its deadline");
     assert!(executions <= 1, "operation {number} took effect {executions} times");
     match (access, outcome) {
-        (_, Outcome::Done { reply, .. }) if reply != payload => panic!("operation {number} got the wrong answer"),
+        (_, Outcome::Done { reply, .. }) if reply != payload => panic!("operation {number} got the wrong reply"),
         (Access::Read, Outcome::Done { .. }) => "read",
         (Access::Read, Outcome::NotDone { .. }) => "read not done",
         (Access::Read, Outcome::Unknown { .. }) => panic!("a read is never unknown"),

@@ -165,7 +165,7 @@ impl Replies {
         let payload = Payload::new(reply, free_bytes).unwrap_or_else(|| {
             let mut summary = Vec::new();
             write_reply_summary(&mut summary);
-            Payload::new(&summary, 0).expect("the brief form of a reply has at most REPLY_SUMMARY_MAX bytes")
+            Payload::new(&summary, 0).expect("the summary of a reply has at most REPLY_SUMMARY_MAX bytes")
         });
         self.put(slot, sequence, revision, payload);
     }

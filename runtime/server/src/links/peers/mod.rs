@@ -859,7 +859,7 @@ impl Peers {
         });
         let Some((number, socket, hello)) = newcomer else { return };
         if let Some(rejection) = rejection {
-            socket.stream.push_control(Encoder::default().encode(rejection).expect("a refusal fits into a frame"));
+            socket.stream.push_control(Encoder::default().encode(rejection).expect("a rejection fits into a frame"));
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
             if let PeerMessage::Refused { reason, .. } = rejection
                 && let Some(suppressed) = self.rejection_log.record(now)

@@ -552,7 +552,7 @@ impl Driver<'_> {
                 self.recipes(client_id)
                     .lock_request
                     .as_mut()
-                    .expect("a recipe that is no observer is a claim")
+                    .expect("a recipe that is not an observer is a lock request")
                     .ended_at = Some(clock.local_time_at(now));
                 self.stop_holding(client_id);
             }
@@ -599,7 +599,7 @@ impl Driver<'_> {
             self.world.outcome.coverage.record_variant(&kind);
             let is_ending = self.are_lock_requests_ending();
             let lock_request =
-                self.recipes(client_id).lock_request.as_mut().expect("only a claim reports that it is held");
+                self.recipes(client_id).lock_request.as_mut().expect("only a lock request reports a lock");
             let hold_time = if is_ending { Nanos::ZERO } else { lock_request.hold_time };
             lock_request.fence = fence;
             self.schedule_recipe_step(client_id, hold_time, LockStep::Input(id, RecipeInput::Release));
