@@ -418,7 +418,8 @@ impl BatchBuilder {
         self.push_with_caller(CallerRef::default(), command);
     }
 
-    /// Appends a command of `caller`.
+    /// Appends a command of `caller`, in the format that the module's header shows. A caller record precedes the
+    /// command only if the previous command had another caller.
     #[inline]
     pub fn push_with_caller(&mut self, caller: CallerRef<'_>, command: &Command) {
         let caller = caller.bytes();

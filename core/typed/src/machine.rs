@@ -30,8 +30,8 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
     /// Executes a query. Only one member does so, on a state that includes every acknowledged command.
     fn query(&self, query: Self::Query) -> Self::QueryReply;
 
-    /// The log time at which [`StateMachine::expire`] is due, or `None` (the default) if nothing can expire. It is
-    /// called after every change, so it should be fast.
+    /// The log time (the replicated clock in [`Context`]) at which [`StateMachine::expire`] is due, or `None` (the
+    /// default) if nothing can expire. It is called after every change, so it should be fast.
     fn deadline(&self) -> Option<Time> {
         None
     }

@@ -20,6 +20,7 @@ fn send_request(cluster: &mut RamCluster<Store>, id: NodeId, body: Body) {
     cluster.step(id, Input::Client { connection: ConnectionId(1), request: ClientRequest::new(1, body) });
 }
 
+/// Requests a new size for the window of proposals. Like every change of the configuration, that ends the epoch.
 fn change_window(cluster: &mut RamCluster<Store>) {
     let edit = Edit { settings: vec![Setting::Window(3)], ..Edit::default() };
     let change = Box::new(cluster.node(IDS[0]).unwrap().membership().edited(&edit).unwrap().unwrap());
@@ -29,6 +30,7 @@ fn change_window(cluster: &mut RamCluster<Store>) {
 #[test]
 fn a_candidate_ends_the_epoch_with_its_own_spilled_batch_while_a_read_waits() {
     let [old, new, other] = IDS;
+    // With this limit, batches are spilled: dropped from memory, and read from the disk when they are needed.
     let limits = Limits { log_memory_bytes: 1, ..Limits::DEFAULT };
     let mut cluster = start(Options { participant_read: true, limits, ..Options::default() });
     change_window(&mut cluster);

@@ -2,7 +2,8 @@
 //!
 //! The [quota](super::quota) is checked at admission, so concurrent writes can each pass the check and together exceed
 //! the quota. The *ceiling*, a little above the quota, is checked at execution. The history gets the memory that the
-//! state leaves free.
+//! state leaves free. The [*reserve*](Capacity::reserve) is space above the ceiling for leases and locks, so that they
+//! still work in a full store.
 
 use super::{Store, leases::LEASE_BYTES};
 use crate::ExecutionError;

@@ -340,6 +340,7 @@ fn the_leader_admits_what_the_old_version_can_read_without_a_loss() {
     }
 }
 
+/// A member's `Hello` has a hash of each field and variant name in its command type, but only up to `NAMES_MAX`.
 #[test]
 fn members_of_a_type_with_very_many_names_reach_each_other() {
     #[derive(Serialize, Deserialize)]

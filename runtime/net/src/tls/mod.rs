@@ -124,6 +124,7 @@ impl fmt::Debug for GeneratedPair {
 impl GeneratedPair {
     /// Whether the key matches the certificate, and the certificate is valid at the Unix time `now`.
     pub fn is_usable(&self, now: u64) -> bool {
+        // The path appears only in error messages, which are discarded here.
         let path = Path::new("");
         certificates(path, self.certificate.as_bytes()).is_ok_and(|chain| {
             chain[0].validity_error(now).is_none() && identity((path, &chain), (path, self.key.as_bytes())).is_ok()

@@ -53,7 +53,10 @@ pub(super) struct NativeState {
 }
 
 impl NativeState {
-    /// Decodes `bytes`, and appends each complete request to `inputs`.
+    /// Decodes `bytes`, and appends each complete request that `admission` allows to `inputs`. The others are rejected.
+    ///
+    /// A login does not go to the node: its credentials are kept for the gateway to verify. Until then, `Members`
+    /// requests are deferred, and all other requests are rejected.
     #[inline]
     pub(super) fn receive(
         &mut self,

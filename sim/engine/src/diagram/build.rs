@@ -475,6 +475,8 @@ impl Builder {
         }
     }
 
+    /// Adds a bar to the node's lane for a state that belongs to a view, such as leading, and that ends at `at`. Does
+    /// nothing if `start_and_view` is `None`, which means that the node was not in that state.
     fn end_view_state(
         &mut self,
         at: u64,

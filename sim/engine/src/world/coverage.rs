@@ -149,7 +149,8 @@ impl World {
         sometimes!(self.outcome, DeposedLeaderResumes, view.is_some() && self.processes.iter().any(leads_higher_view));
     }
 
-    /// Called just before the liveness phase begins, which ends all faults of the *stable members*.
+    /// Records the coverage point for a leader whose faults may continue. Called just before the liveness phase, which
+    /// ends the faults of only some members: the *stable members*.
     pub(super) fn cover_healing(&mut self) {
         let stable = self.budget.stable_members();
         let is_unstable_leader =

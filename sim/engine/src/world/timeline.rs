@@ -133,7 +133,7 @@ impl World {
             return;
         };
         recorder.now = self.queue.now();
-        journal::batches(writes).iter().for_each(|batch| recorder.describe(batch));
+        journal::batches(writes).iter().for_each(|batch| recorder.record_batch(batch));
         for extent in journal::extents(*file, writes) {
             match extent.fact {
                 Fact::Accepted { view, index, digest } => {
@@ -249,7 +249,7 @@ impl Recorder {
             let Some((view, batch)) = recovered_entry.accepted else { continue };
             let was_known =
                 missing.remove(&recovered_entry.index).is_some_and(|old| old.batch == batch_name(batch.digest()));
-            self.describe(&batch);
+            self.record_batch(&batch);
             self.update_entry(*id, recovered_entry.index, batch.digest(), |entry| {
                 entry.durable |= has_lost_power || !was_known;
                 entry.committed = recovered_entry.committed;
@@ -267,7 +267,8 @@ impl Recorder {
         }
     }
 
-    fn describe(&mut self, batch: &Batch) {
+    /// Records a short text for each command of `batch`, unless the timeline already has that batch.
+    fn record_batch(&mut self, batch: &Batch) {
         let describe = |command: Command<&[u8]>| match command {
             Command::Request { payload, .. } => {
                 self.requests.get(payload).cloned().unwrap_or_else(|| shortened(&request_text(payload), TEXT_CHARS_MAX))

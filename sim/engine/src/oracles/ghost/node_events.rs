@@ -146,6 +146,7 @@ impl Ghost {
         }
     }
 
+    /// Checks exactly-once execution: a request that `node` treats as a duplicate must have taken effect earlier.
     fn check_duplicate(
         &mut self,
         node: NodeId,

@@ -734,6 +734,7 @@ impl Driver<'_> {
     }
 }
 
+/// Whether the request was rejected for a reason that a retry would not change: its size, permissions or an alarm.
 fn is_final_rejection(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Done { reply, .. } => matches!(Reply::decode(reply), Ok(Reply::Rejected(ExecutionError::TooLarge))),
