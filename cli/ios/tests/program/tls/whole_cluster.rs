@@ -188,6 +188,8 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
             });
         }
     };
+    // All members must have read `ios.toml` before it is extended.
+    cluster.leader();
     let plaintext_load = Load::start(&cluster, None);
     run_script(&cluster, "ios tls init --config ios.toml >> ios.toml");
     restart_with(&mut cluster, &plaintext_load, "accept");
