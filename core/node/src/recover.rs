@@ -106,6 +106,13 @@ impl CommittedLog {
 }
 
 impl<S: Service> SurvivingDisk<S> {
+    /// The state of a disk that was restored from a backup, and whose cluster has not started. `None` for any other
+    /// disk, and if the snapshot is corrupt.
+    pub fn into_restored_state(self) -> Option<Machine<S>> {
+        let (state, _) = self.state;
+        (self.identity.bootstrapped.is_none() && state.origin().is_waiting()).then_some(state)
+    }
+
     /// Reads a disk, sealed or not. `genesis` is the configuration with which the cluster was bootstrapped.
     pub fn read(
         genesis: &Configuration,

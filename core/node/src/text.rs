@@ -516,6 +516,7 @@ impl Display for Input {
             Input::Newcomer(hello) => write!(f, "newcomer {} incarnation={}", hello.node, hello.incarnation),
             Input::Quarantine(Some(reason)) => write!(f, "quarantine: {reason}"),
             Input::Quarantine(None) => f.write_str("end of quarantine"),
+            Input::RevisionFloor(floor) => write!(f, "revision floor {floor}"),
             Input::Transferring { peer } => write!(f, "transferring {peer}"),
             Input::TimeOfDay { unix_ns } => write!(f, "time of day {unix_ns}"),
             Input::DiskBlocked { blocked } => {

@@ -64,6 +64,8 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         forks: Vec::new(),
         rejection: None,
         foreign_members: Vec::new(),
+        removed_members: Vec::new(),
+        may_shorten_members: false,
         quotas: Default::default(),
         is_left_out: false,
         scrub: Default::default(),

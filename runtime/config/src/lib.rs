@@ -71,6 +71,8 @@ pub struct ClusterFile {
     pub replace: Replace,
     /// With [`Replace::Auto`], how long the old disk must be silent before a new disk replaces it as a voter.
     pub replace_after: Nanos,
+    /// Whether `--force-new-cluster` takes effect even if the previous start had it too.
+    pub repeat_force_new_cluster: bool,
 }
 
 /// The smallest disk budget. With less, a few requests of the maximum size could exceed the reserved space.
@@ -112,6 +114,7 @@ impl Default for ClusterFile {
             replace: Replace::Manual,
             // Long enough for a machine to restart, or for a volume to be attached again.
             replace_after: Nanos::secs(600),
+            repeat_force_new_cluster: false,
         }
     }
 }

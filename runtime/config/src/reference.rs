@@ -75,7 +75,8 @@ fn promised_settings_stay() {
     let promised = [
         ("cluster", "quorum lease"),
         ("member", "id zone role peer client metrics listen_peer listen_client listen_metrics"),
-        ("node", "replace replace_after etcd_version bcrypt_cost memory disk history_time threads"),
+        ("node", "replace replace_after repeat_force_new_cluster"),
+        ("node", "etcd_version bcrypt_cost memory disk history_time threads"),
         ("node", "clients_max clients_memory max_request_bytes max_txn_ops max_state_bytes"),
         ("tls", "certificate key client_ca clients peer_certificate peer_key"),
         ("tls", "peer_ca peer_names peers revoked insecure"),

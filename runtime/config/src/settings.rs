@@ -117,6 +117,10 @@ settings! {
     /// With `replace = "auto"`, a new disk becomes the voter once a quorum of the other members has not heard from the
     /// old disk for this long.
     promised replace_after: duration() => file.replace_after;
+    /// Lets `--force-new-cluster` take effect even if the previous start had it too. This is for cluster managers such
+    /// as Pacemaker, which pass the flag only after they have fenced the other members. A takeover is still rejected if
+    /// the other members have a leader or a quorum. Leave this off if the flag may be forgotten in a unit file.
+    promised repeat_force_new_cluster: boolean() => file.repeat_force_new_cluster;
     /// For a member that was down while all others moved or were replaced: their new hosts. With TLS, a peer's
     /// certificate for one of them passes as that of any member. Remove this when the member has caught up.
     advanced admit_hosts: values::names().optional() => file.admit_hosts;

@@ -94,6 +94,7 @@ slow_request = "22ms"
 max_state_bytes = 20
 etcd_version = "3.6.5"
 bcrypt_cost = 10
+repeat_force_new_cluster = true
 admit_hosts = ["j"]
 clients_max = 21
 clients_memory = 22_000_000

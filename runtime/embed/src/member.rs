@@ -128,7 +128,12 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let binary =
             &mut EmbeddedBinary::<M> { settings: &settings, start: &start, others, deadline, machine: PhantomData };
         let marker = Some(data.join(BOOTSTRAP_FILE)).filter(|path| start == Start::Auto && path.exists());
-        lifecycle::prepare(binary, data, start.intent(marker.is_some(), rejoins))?;
+        let intent = Intent {
+            own_addresses: config.file.options.addresses.get(&id).cloned().unwrap_or_default(),
+            repeats_takeover: config.file.repeat_force_new_cluster,
+            ..start.intent(marker.is_some(), rejoins)
+        };
+        lifecycle::prepare(binary, data, intent)?;
         let removed = marker.map_or(Ok(()), fs::remove_file);
         removed.map_err(|error| ServerError::System { operation: "remove the file `bootstrap`", error })?;
 
@@ -407,6 +412,7 @@ impl<M: StateMachine + Send> ServerBinary for EmbeddedBinary<'_, M> {
             StartRejection::Empty => "use `join` after a lost disk, or `bootstrap` for a new cluster",
             StartRejection::Occupied => "use `restart`",
             StartRejection::Backup => "that belongs to etcd, so choose another directory",
+            StartRejection::Moved => "use `restart` if this member has really moved. A copy must not join its original",
         };
         Error::Invalid(format!("data directory {} {rejection}: {hint}", self.settings.data.display()))
     }

@@ -217,6 +217,14 @@ impl Listener {
         })
     }
 
+    /// Undoes [`Listener::register`], so that another poll can take over. Waiting connections are kept.
+    pub fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
+        self.sockets.iter_mut().try_for_each(|(socket, _)| match socket {
+            Socket::Tcp(socket) => registry.deregister(socket),
+            Socket::Unix(socket) => registry.deregister(socket),
+        })
+    }
+
     /// Records that the poll reported waiting connections. A backoff in progress continues.
     pub fn record_readiness(&mut self) {
         self.next_accept_at = self.next_accept_at.or(Some(Time::ZERO));

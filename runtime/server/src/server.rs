@@ -14,7 +14,7 @@ use crate::{
     health::is_serving,
     host_info::{self, ElectionCounter, HostInfo, UsageSampler},
     leaders::Leaders,
-    links::peers::Peers,
+    links::{handshake_session::HandshakeSession, peers::Peers},
     local_reads::{LocalReads, QueuedReads},
     metrics::Registry,
     observer::Observer,
@@ -344,16 +344,20 @@ fn open<S: Service + Send>(
     };
     let opened = opening::serve_clients_during(&mut clients, &mut poll, &waker, |opening| {
         listen_while_opening(config, &certificates, opening)?;
-        let (peers, etcd) = bind_peer_and_etcd(config)?;
-        let node = open_node(config, service, seed, clock.now(), &mut directory)?;
-        Ok::<_, ServerError>((node, peers, etcd))
+        let (peer_sockets, etcd) = bind_peer_and_etcd(config)?;
+        let peer_address = peer_sockets[0].address;
+        let listener = listen(peer_sockets, certificates.peers.as_ref())?.expect("there is a port for peers");
+        let starting = identity_in(&mut directory).ok().map(|identity| metadata.starting_handshake(&identity));
+        let mut callers = HandshakeSession::new(config.node, &config.options, listener, starting)
+            .map_err(system_error("listen for peers"))?;
+        let node = callers.respond_during(|| open_node(config, service, seed, clock.now(), &mut directory))?;
+        let listener = callers.into_listener().map_err(system_error("listen for peers"))?;
+        Ok::<_, ServerError>((node, listener, peer_address, etcd))
     });
-    let (node, peer_sockets, etcd) = opened.map_err(system_error("serve health checks"))??;
+    let (node, listener, peer_address, etcd) = opened.map_err(system_error("serve health checks"))??;
     if config.listen_peers.is_empty() {
-        let address = peer_sockets[0].address;
-        host_info::check_loopback(config.node, address, &config.peers, host_info.loopback_address.clone());
+        host_info::check_loopback(config.node, peer_address, &config.peers, host_info.loopback_address.clone());
     }
-    let listener = listen(peer_sockets, certificates.peers.as_ref())?.expect("there is a port for peers");
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
 
     peers.admit_hosts(&config.admit_hosts);
@@ -519,7 +523,7 @@ fn listen_while_opening(
     Ok(())
 }
 
-/// Binds the sockets for peers and for the `etcd` address. They listen only once the node is open, because etcd
+/// Binds the sockets for peers and for the `etcd` address. The latter listen only once the node is open, because etcd
 /// clients send calls to every address that accepts their connection.
 fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(Vec<BoundSocket>, Vec<BoundSocket>), ServerError> {
     let peers = bind_peers(config)?;

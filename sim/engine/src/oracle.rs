@@ -145,7 +145,7 @@ oracles! {
     /// state that the copy has lost. No other member stops, and no acknowledged write is lost. If a copy forks the log,
     /// reads agree again once the two parts of the cluster can reach each other.
     Copies = "copies", "A copy of a disk stops when it can be told from the original.",
-    /// Checked in scenarios with the directive `lifecycle`. `world/fleet/rules.rs` has the rules.
+    /// Checked in scenarios with the directive `lifecycle`. See `world/fleet/guarantees.rs` and `rules.rs` beside it.
     Lifecycle = "lifecycle", "No write is lost without a warning, and clusters stop each other only by the rules.",
     Scrub = "scrub", "A running member finds and repairs its damaged files.",
     Health = "health", "No member stops or panics without a fault that justifies it.",

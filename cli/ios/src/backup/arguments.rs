@@ -100,8 +100,8 @@ pub struct Identity {
     pub timeline: Option<ClusterId>,
 }
 
-fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
-    parse_cluster(text).ok_or("expected the id of a cluster, as `ios backup inspect` prints it")
+pub(super) fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+    parse_cluster(text).ok_or("expected the id of a cluster, as `ios backup inspect` or `ios inspect` prints it")
 }
 
 impl Identity {

@@ -200,11 +200,21 @@ impl ServerBinary for EtcdBinary<'_> {
     }
 
     fn rejected(&self, rejection: StartRejection) -> CommandError {
-        let message = format!(
-            "{} {rejection}. Start all members with --initial-cluster-state=new and the same --initial-cluster. \
-             To join a member that already runs alone, run `etcdctl member add` there, and move this directory away",
-            self.0.data().display()
-        );
+        let choices = if rejection == StartRejection::Moved {
+            "Nothing was changed. Do not let a supervisor repeat this command, because it could take over as soon as \
+             the other members are down. Choose one:\n\
+             - To make a separate cluster from a copy, for example for a test, give it another --name and another \
+             --initial-advertise-peer-urls.\n\
+             - If this member has really moved, run `etcdctl member update`, and start it without \
+             --force-new-cluster.\n\
+             - If this is the original, start it with its former --initial-advertise-peer-urls.\n\
+             - To take over because the other members are lost, make sure that they are stopped, and start it with \
+             IOS_NODE_REPEAT_FORCE_NEW_CLUSTER=true. This can lose acknowledged writes"
+        } else {
+            "Start all members with --initial-cluster-state=new and the same --initial-cluster. To join a member that \
+             already runs alone, run `etcdctl member add` there, and move this directory away"
+        };
+        let message = format!("{} {rejection}. {choices}", self.0.data().display());
         CommandError::new(Exit::Usage, message)
     }
 

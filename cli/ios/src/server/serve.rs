@@ -132,7 +132,10 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let intent = Intent {
         when_empty,
         first_members: config.map(|_| file.configuration.genesis_hash().to_string()),
+        listed_members: file.options.addresses.clone(),
+        own_addresses: file.options.addresses[&id].clone(),
         forces_new_cluster: serve.force_new_cluster == Some(id),
+        repeats_takeover: file.repeat_force_new_cluster,
         ..Intent::default()
     };
     let (_, faults) = fault_variable::prepare_with_faults(&data, bootstraps_test_cluster, || {
@@ -277,6 +280,19 @@ impl ServerBinary for ServeBinary<'_> {
             StartRejection::Empty => DirectoryError::Missing(data),
             StartRejection::Occupied => DirectoryError::Formatted(data),
             StartRejection::Backup => DirectoryError::OfEtcd(data),
+            StartRejection::Moved => {
+                let message = format!(
+                    "{} {rejection}. Nothing was changed. Choose one:\n\
+                     - To make a separate cluster from this data, for example for a test, use `ios backup` and \
+                     `ios restore`.\n\
+                     - If this member has really moved, run `ios member move`, and start it without \
+                     --force-new-cluster.\n\
+                     - To take over because the other members are lost, make sure that they are stopped, and run \
+                     `ios recover takeover`. This can lose acknowledged writes",
+                    data.display()
+                );
+                return CommandError::new(Exit::Usage, message);
+            }
         }))
     }
 

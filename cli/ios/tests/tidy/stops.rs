@@ -13,10 +13,10 @@ const EFFECTS: [&str; 3] = ["exit", "wait", "quarantine"];
 const ENUMS: [(&str, &str, &[&str]); 10] = [
     ("Quarantine", "core/node/src/message/handshake.rs", &[]),
     ("LinkRejection", "core/node/src/message/peer.rs", &[]),
-    ("JoinBlocker", "core/node/src/lifecycle/startup.rs", &[]),
+    ("JoinBlocker", "core/node/src/lifecycle/joiner.rs", &[]),
     ("Fault", "core/node/src/interface/fault.rs", &[]),
     ("ExitReason", "runtime/server/src/event_loop/mod.rs", &["Stopped", "Fenced"]),
-    ("StartRejection", "core/node/src/lifecycle/startup.rs", &[]),
+    ("StartRejection", "core/node/src/lifecycle/startup/mod.rs", &[]),
     ("DirectoryError", "runtime/server/src/directory/mod.rs", &[]),
     ("JournalError", "core/node/src/journal/error.rs", &[]),
     ("OpenError", "core/node/src/node/mod.rs", &["Journal"]),

@@ -11,7 +11,8 @@ use crate::{
     status::{MemberStatus, member_id},
 };
 use iosdb_core::{
-    Addresses, Change, ChangeProgress, Edit, EditError, Membership, Nanos, NodeId, NodeSet, Reservation, Time,
+    Addresses, Change, ChangeProgress, ConfiguredRole, Edit, EditError, Membership, Nanos, NodeId, NodeSet, Placement,
+    Reservation, Time,
     message::{Admin, ClientRequest, ClientResponse, Rejection, check_address, is_wildcard},
 };
 use std::collections::BTreeMap;
@@ -33,6 +34,8 @@ pub async fn members(call: &Call, request: MemberListRequest) -> Result<MemberLi
 
 pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResponse, Error> {
     let addresses = peer_addresses(request.peer_ur_ls)?;
+    current_membership(call).await?;
+    let Placement { role, zone } = placement_of_removed_member(call, &addresses).await?;
     let find_id = |membership: &Membership| {
         listed_members(membership)
             .into_iter()
@@ -46,19 +49,29 @@ pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResp
             Some(id) if !request.is_learner => return Ok(Edit { add: NodeSet::only(id), ..Edit::default() }),
             id => id.or(membership.free_id()).ok_or(error::TOO_MANY_LEARNERS)?,
         };
-        let reservation = Reservation {
-            addresses: addresses.clone(),
-            promotes: !request.is_learner,
-            role: iosdb_core::ConfiguredRole::Voter,
-        };
+        let addresses = Addresses { zone: zone.clone(), ..addresses.clone() };
+        let reservation = Reservation { addresses, promotes: !request.is_learner, role };
         Ok(Edit { reserve: [(id, reservation)].into(), ..Edit::default() })
     };
-    current_membership(call).await?;
     let membership = change_configuration(call, edit).await?;
     let members = member_list(call, &membership);
     let id = find_id(&membership).map(member_id);
     let member = members.iter().find(|member| Some(member.id) == id).cloned();
     Ok(MemberAddResponse { header: call.local_header(), member, members })
+}
+
+/// The role and the zone of the member that was last removed from this peer address, or the defaults. etcd's tools
+/// replace a member by removing it and adding it again, and their requests cannot name a role or a zone.
+async fn placement_of_removed_member(call: &Call, addresses: &Addresses) -> Result<Placement, Error> {
+    let removed_members = match call.query_node(|tag| ClientRequest::new(tag, Admin::Report)).await? {
+        ClientResponse::Report { report, .. } => report.removed_members,
+        ClientResponse::Rejected { rejection, .. } => return Err(rejection.into()),
+        _ => return Err(error::UNEXPECTED_REPLY),
+    };
+    Ok(match removed_members.into_iter().rfind(|(removed, _)| removed.shares_peer_with(addresses)) {
+        Some((removed, role)) => Placement { role, zone: removed.zone },
+        None => Placement { role: ConfiguredRole::Voter, zone: String::new() },
+    })
 }
 
 pub async fn promote(call: &Call, request: MemberPromoteRequest) -> Result<MemberPromoteResponse, Error> {

@@ -302,6 +302,9 @@ impl World {
                 }
                 ClientResponse::SnapshotBlock { tag, payload: payload.into() }
             }
+            ClientRequest { tag, body: Body::Admin(Admin::Report), .. } => {
+                ClientResponse::Report { tag, report: Box::default() }
+            }
             ClientRequest { tag, body: Body::Admin(Admin::Membership), .. } => {
                 ClientResponse::Membership { tag, membership: Box::new(self.membership.clone()) }
             }

@@ -15,7 +15,7 @@ pub use node_event::{Ignored, Learned, NodeEvent, StepDown, Timer};
 
 use crate::{
     caller::{CallerRef, permissions::Denial},
-    ids::{ConnectionId, NodeId, NodeSet, OpId},
+    ids::{ConnectionId, NodeId, NodeSet, OpId, Revision},
     limits::Limit,
     message::{ClientRequest, ClientResponse, Hello, PeerMessage, Quarantine, lineage::Start},
 };
@@ -73,6 +73,9 @@ pub enum Input {
     Newcomer(Box<Hello>),
     /// Enters (`Some`) or leaves (`None`) quarantine, as decided by the [`Gate`](crate::lifecycle::Gate).
     Quarantine(Option<Quarantine>),
+    /// As leader, the node accepts no write until the revision is at least this high. The value is that of
+    /// [`Metadata::revision_floor`](crate::lifecycle::Metadata::revision_floor).
+    RevisionFloor(Revision),
 }
 
 /// An action that the node asks its driver to perform.

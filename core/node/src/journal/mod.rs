@@ -191,7 +191,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    fn blank(node: NodeId, directory_id: DataDirectoryId, genesis: u64) -> Self {
+    pub(crate) fn blank(node: NodeId, directory_id: DataDirectoryId, genesis: u64) -> Self {
         let incarnation = Incarnation(0);
         let promised = View::ZERO;
         let lineage = Lineage::default();

@@ -3,17 +3,17 @@
 //! The driver locks the disk, and reads it as a [`Survivor`]. It exchanges handshakes with all peers for a while, and
 //! calls [`Survivor::check`]. Then it writes the successor, seals the old disk, and only then commits the new one.
 
-use super::Metadata;
+use super::{Metadata, Probe};
 use crate::{
     configuration::{Configuration, ConfigurationSpec, address::Addresses, role::ConfiguredRole},
     ids::{ClusterId, DataDirectoryId, Index, NodeId, NodeSet, View},
-    message::{Ancestry, Handshake, MemberState, Quarantine},
+    message::{Ancestry, Handshake, MemberState, PeerAddress, Quarantine},
     quorum::{QuorumSpec, QuorumSystem},
     recover::{Recovery, RecoveryError, SurvivingDisk},
     service::{Machine, Service},
     time::unix_time::UnixTime,
 };
-use alloc::{collections::BTreeMap, string::String, vec};
+use alloc::{collections::BTreeMap, vec, vec::Vec};
 
 #[derive(Clone, Debug)]
 pub struct Survivor<S> {
@@ -46,6 +46,11 @@ pub enum TakeoverRejection {
     HasLeader(NodeId),
     #[error("{0} can vote and form a quorum")]
     HasQuorum(NodeSet),
+    #[error(
+        "{quorum} can vote and will form a quorum, but {starting} is still starting. Wait for it. If it never \
+         finishes starting, stop it first"
+    )]
+    Starting { quorum: NodeSet, starting: NodeSet },
     #[error("{0} says that the cluster has been taken over already")]
     TakenOver(NodeId),
     #[error("{0} is taking over at the same time")]
@@ -135,10 +140,12 @@ impl<S: Service> Survivor<S> {
         })
     }
 
-    /// The peer addresses of the members to query.
-    pub fn peers(&self) -> BTreeMap<NodeId, String> {
+    /// The members to query. That includes the learners, because one of them may have taken over already.
+    pub fn probes(&self) -> Vec<Probe> {
         let others = self.metadata.addresses.iter().filter(|(id, _)| **id != self.handshake.node);
-        others.filter_map(|(id, Addresses { peer, .. })| Some((*id, peer.clone()?))).collect()
+        let members = others.filter_map(|(_, addresses)| PeerAddress::of(addresses));
+        let learners = self.metadata.learners.values().map(|learner| learner.peer.clone());
+        members.chain(learners).map(Probe::frequent).collect()
     }
 
     fn is_of_cluster(&self, other: &Handshake) -> bool {
@@ -158,20 +165,23 @@ impl<S: Service> Survivor<S> {
     /// `dead` is `None` unless the operator accepts a loss. It never overrides a member's response.
     pub fn check(&self, responses: &[Handshake], dead: Option<NodeSet>) -> Result<(), TakeoverRejection> {
         let me = self.handshake.node;
-        let peers = self.peers();
+        let has_address = |id: &NodeId| self.metadata.addresses.get(id).is_some_and(|member| member.peer.is_some());
         if let Some(reason) = &self.metadata.quarantine {
             return Err(TakeoverRejection::Quarantined(reason.clone()));
         }
         if self.may_vote && self.quorums.members().len() == 1 {
             return Err(TakeoverRejection::Alone);
         }
-        if let Some(id) = self.quorums.members().without(me).iter().find(|id| !peers.contains_key(id)) {
+        if let Some(id) = self.quorums.members().without(me).iter().find(|id| !has_address(id)) {
             return Err(TakeoverRejection::NoAddress(id));
         }
         let mut across_fork = NodeSet::EMPTY;
         let mut on_this_branch = if self.may_vote { NodeSet::only(me) } else { NodeSet::EMPTY };
         for other in responses {
             match other.state {
+                // A quorum has abandoned that successor, so it is never believed again. Resuming only this member is
+                // not enough, because one stale machine could then replace a successor that is in use.
+                _ if self.metadata.accepted_abandonments().any(|known| Some(known.cluster) == other.cluster) => {}
                 _ if other.ancestry.descends_from(self.handshake.cluster) => {
                     return Err(TakeoverRejection::TakenOver(other.node));
                 }
@@ -189,7 +199,15 @@ impl<S: Service> Survivor<S> {
         if let Some(quorum) =
             [on_this_branch, across_fork].into_iter().find(|branch| self.quorums.has_both_quorums(*branch))
         {
-            return Err(TakeoverRejection::HasQuorum(quorum));
+            // A member may have finished starting between two of its responses, so the last response counts.
+            let is_starting =
+                |id: &NodeId| responses.iter().rfind(|other| other.node == *id).is_some_and(Handshake::is_starting);
+            let starting: NodeSet = quorum.without(me).iter().filter(is_starting).collect();
+            return Err(if self.quorums.has_both_quorums(quorum.difference(starting)) {
+                TakeoverRejection::HasQuorum(quorum)
+            } else {
+                TakeoverRejection::Starting { quorum, starting }
+            });
         }
         match self.missing {
             Some(missing) if dead.is_none_or(|dead| !missing.difference(dead).is_empty()) => {
@@ -212,24 +230,48 @@ impl<S: Service> Survivor<S> {
         old.members.iter().filter_map(|&id| Some((id, role_after_takeover(old, me, id, zone)?))).collect()
     }
 
-    /// The cluster of one to [restore](crate::backup::Restoration). The member keeps its id.
+    /// The cluster of one to [restore](crate::backup::Restoration) in a takeover. The member keeps its id.
     pub fn into_successor(self) -> (Configuration, Machine<S>, Metadata) {
         let mut former_roles = self.roles_after();
         let Handshake { node, addresses, mut ancestry, .. } = self.handshake;
-        let former_members = self.metadata.addresses.into_iter().filter(|(id, _)| *id != node).collect();
-        let roles = former_roles.remove_entry(&node).into_iter().collect();
-        let spec = ConfigurationSpec { members: vec![node], roles, quorum: QuorumSpec::Majority, ..self.latest };
-        let configuration = Configuration::new(spec).expect("valid settings suit a single member");
+        let configuration = single_member_configuration(self.latest, node, former_roles.remove(&node));
         ancestry.ancestors.insert(0, self.disk);
         ancestry.ancestors.truncate(Ancestry::ANCESTORS_MAX);
-        let metadata = Metadata {
+        let old = self.metadata;
+        let mut metadata = Metadata {
             ancestry,
-            former_members,
             former_roles,
-            peer_tls: self.metadata.peer_tls,
+            abandonments: old.accepted_abandonments().copied().collect(),
+            peer_tls: old.peer_tls,
+            former_peers: old.former_peers,
+            extended_successor: old.extended_successor,
             ..Metadata::default()
         };
+        // The survivor's own address is included for the members that join later, in case the survivor is removed.
+        let learners = old.learners.into_values().map(|learner| learner.peer);
+        for peer in learners.chain(old.addresses.values().filter_map(PeerAddress::of)) {
+            metadata.record_former_peer(peer);
+        }
+        metadata.former_members = old.addresses.into_iter().filter(|(id, _)| *id != node).collect();
         let metadata = metadata.of_cluster(&configuration, [(node, addresses)].into());
         (configuration, self.state, metadata)
     }
+
+    /// The cluster of one to restore for a copy of a data directory that was started with another name and another
+    /// address. Nothing in its metadata refers to the original's members or ancestors, so the clone never dials, joins
+    /// or stops the original. For that reason it needs no [check](Survivor::check).
+    pub fn into_clone(self, metadata: Metadata, addresses: Addresses) -> (Configuration, Machine<S>, Metadata) {
+        let node = self.handshake.node;
+        let configuration = single_member_configuration(self.latest, node, None);
+        let metadata = Metadata { cloned_from: self.handshake.cluster, ..metadata };
+        let metadata = metadata.of_cluster(&configuration, [(node, addresses)].into());
+        (configuration, self.state, metadata)
+    }
+}
+
+/// The settings of `old`, for a cluster whose only member is `node`.
+fn single_member_configuration(old: ConfigurationSpec, node: NodeId, role: Option<ConfiguredRole>) -> Configuration {
+    let roles = role.map(|role| (node, role)).into_iter().collect();
+    let spec = ConfigurationSpec { members: vec![node], roles, quorum: QuorumSpec::Majority, ..old };
+    Configuration::new(spec).expect("valid settings suit a single member")
 }

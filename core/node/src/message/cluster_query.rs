@@ -3,7 +3,7 @@
 //! The node only checks that the client may make the request. The drivers (the code around each node that does its I/O)
 //! exchange these messages, and encode the replies.
 
-use super::{Admin, Handshake};
+use super::{Admin, Handshake, HandshakeDetails};
 use crate::{caller::Caller, configuration::membership::Membership, ids::NodeId, time::Time};
 use alloc::{boxed::Box, vec::Vec};
 use core::net::IpAddr;
@@ -62,4 +62,6 @@ pub enum ClusterQueryMessage {
     /// the sender's clock.
     Ping(Time),
     Pong(Time),
+    /// Sent in place of `Handshake` to a peer that [accepts details](Handshake::accepts_details).
+    DetailedHandshake(Box<Handshake>, Box<HandshakeDetails>),
 }

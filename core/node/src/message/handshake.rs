@@ -1,7 +1,8 @@
 //! The handshake that members exchange before a connection becomes a link. [`crate::lifecycle`] has the rules.
 
+use super::{ClusterQueryMessage, tagged::tagged};
 use crate::{
-    configuration::address::Addresses,
+    configuration::address::{Addresses, is_address},
     ids::{ClusterId, DataDirectoryId, Incarnation, Index, NodeId, NodeSet, Revision},
 };
 use alloc::{boxed::Box, string::String, vec::Vec};
@@ -22,11 +23,87 @@ pub struct Handshake {
     pub revision: Revision,
     /// The last index in the sender's log.
     pub last: Index,
-    /// The members whose committed logs differ from that of the sender.
+    /// The members whose committed logs differ from that of the sender. The sender's own id has another meaning: see
+    /// [`Handshake::accepts_details`].
     pub forks: NodeSet,
     /// The voter that the sender's cluster expects at the receiver's address. After a takeover, its [`DataDirectoryId`]
     /// is zero.
     pub expected: Option<(NodeId, DataDirectoryId, Addresses)>,
+    /// `None` if either end of the connection runs version 1.0.0-rc.3, and in a dialer's first message. The details are
+    /// encoded separately, because the encoding of the other fields is frozen.
+    #[serde(skip)]
+    pub details: Option<Box<HandshakeDetails>>,
+}
+
+/// The fields that were added to the [`Handshake`] after version 1.0.0-rc.3.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct HandshakeDetails {
+    /// Whether the sender is still reading its data directory. It then knows neither its leader nor its revision, and
+    /// cannot have a link yet.
+    pub is_starting: bool,
+    /// The newest cluster that was created by a takeover and has then added a voter, among the sender's cluster and
+    /// its ancestors.
+    pub extended_successor: Option<ClusterId>,
+    /// The peer addresses of the clusters that the sender's cluster has taken over. Sent only within a cluster.
+    pub former_peers: Vec<PeerAddress>,
+    pub abandonments: Vec<Abandonment>,
+}
+
+tagged!(HandshakeDetails { 1 is_starting, 2 extended_successor, 3 former_peers, 4 abandonments });
+
+impl HandshakeDetails {
+    pub(crate) const FORMER_PEERS_MAX: usize = 16;
+    pub(crate) const ABANDONMENTS_MAX: usize = 8;
+
+    fn are_valid(&self) -> bool {
+        self.former_peers.len() <= Self::FORMER_PEERS_MAX
+            && self.former_peers.iter().all(|peer| is_address(&peer.address))
+            && self.abandonments.len() <= Self::ABANDONMENTS_MAX
+            && self.abandonments.iter().all(|abandonment| abandonment.revision_floor <= Abandonment::FLOOR_MAX)
+    }
+}
+
+/// Where and how to dial a process.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PeerAddress {
+    /// The address, in the form `host:port`.
+    pub address: String,
+    /// Whether the member's peer URL asks for TLS. `None` for a member without URLs.
+    pub is_https: Option<bool>,
+}
+
+impl PeerAddress {
+    /// `None` if the member's peer address is unknown.
+    pub fn of(addresses: &Addresses) -> Option<Self> {
+        let is_https = (!addresses.peer_urls.is_empty()).then(|| addresses.is_https());
+        Some(Self { address: addresses.peer.clone()?, is_https })
+    }
+}
+
+/// An operator's decision, made with `ios recover resume`, to give up a cluster that was created by a takeover.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Abandonment {
+    /// The cluster that is given up.
+    pub cluster: ClusterId,
+    /// The remaining cluster accepts no write until its revision is at least this high.
+    pub revision_floor: Revision,
+    pub stage: AbandonmentStage,
+}
+
+impl Abandonment {
+    /// The highest valid floor. JSON parsers cannot represent larger integers exactly.
+    pub(crate) const FLOOR_MAX: Revision = Revision(1 << 53);
+}
+
+/// How far an [`Abandonment`] has progressed, as one member sees it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum AbandonmentStage {
+    /// The operator has resumed another member.
+    OtherMemberResumed,
+    /// The operator has resumed this member.
+    ThisMemberResumed,
+    /// A quorum of the remaining cluster has raised the revision through the log. The decision now binds all members.
+    RevisionRaised,
 }
 
 /// The lifecycle state of the sender of a [`Handshake`].
@@ -63,8 +140,14 @@ impl Ancestry {
         self.token.is_some() && other.token.is_some() && self.token != other.token
     }
 
-    pub(crate) fn descends_from(&self, cluster: Option<ClusterId>) -> bool {
+    /// Whether this cluster has taken over `cluster`, directly or in several steps.
+    pub fn descends_from(&self, cluster: Option<ClusterId>) -> bool {
         self.ancestors.iter().any(|(ancestor, _)| Some(*ancestor) == cluster)
+    }
+
+    /// Whether both clusters have taken over the same cluster.
+    pub fn shares_ancestor_with(&self, other: &Self) -> bool {
+        self.ancestors.iter().any(|(ancestor, _)| other.descends_from(Some(*ancestor)))
     }
 }
 
@@ -77,6 +160,58 @@ impl Handshake {
             && self.expected.iter().all(|(id, _, addresses)| id.0 < NodeId::LIMIT && addresses.are_valid())
             && self.ancestry.token.as_deref().is_none_or(Ancestry::is_valid_token)
             && self.ancestry.ancestors.len() <= Ancestry::ANCESTORS_MAX
+            && self.details.as_ref().is_none_or(|details| details.are_valid())
+    }
+
+    /// Whether the sender can read [`HandshakeDetails`]. The frozen encoding has no spare field, so the sender says
+    /// that by listing itself in `forks`. A log cannot differ from itself, so version 1.0.0-rc.3 never does that.
+    pub fn accepts_details(&self) -> bool {
+        self.node.0 < NodeId::LIMIT && self.forks.contains(self.node)
+    }
+
+    /// This handshake as the first message of a dialer, which does not know the version of the other end yet.
+    #[must_use]
+    pub fn into_greeting(self) -> Self {
+        Self { forks: self.forks.with(self.node), details: None, ..self }
+    }
+
+    /// This handshake as the response to `caller`. A starting member sends no response to a caller that cannot read
+    /// details, because that caller would try to use the connection as a link.
+    pub fn into_response_to(self, caller: &Handshake) -> Option<Self> {
+        if caller.accepts_details() {
+            Some(self)
+        } else if self.is_starting() {
+            None
+        } else {
+            Some(Self { details: None, ..self })
+        }
+    }
+
+    pub fn is_starting(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| details.is_starting)
+    }
+
+    pub fn into_message(mut self) -> ClusterQueryMessage {
+        match self.details.take() {
+            Some(details) => ClusterQueryMessage::DetailedHandshake(Box::new(self), details),
+            None => ClusterQueryMessage::Handshake(Box::new(self)),
+        }
+    }
+
+    /// The inverse of [`Handshake::into_message`]. `None` for any other message.
+    pub fn from_message(message: &ClusterQueryMessage) -> Option<Self> {
+        match message {
+            ClusterQueryMessage::Handshake(handshake) => Some(Self::clone(handshake)),
+            ClusterQueryMessage::DetailedHandshake(handshake, details) => {
+                Some(Self { details: Some(details.clone()), ..Self::clone(handshake) })
+            }
+            _ => None,
+        }
+    }
+
+    /// The part of this handshake that is kept in the metadata and in reports.
+    pub(crate) fn without_details(&self) -> Self {
+        Self { details: None, ..self.clone() }
     }
 
     /// The sender's peer address; empty if it announces none.
@@ -102,7 +237,9 @@ pub enum Quarantine {
     Forked,
     #[error("it began empty, but {0} belongs to an older cluster that has a member at this address")]
     ClusterConflict(Box<Handshake>),
-    #[error("{0} has taken its cluster over")]
+    /// The other member's cluster has taken this cluster over, has taken over the same cluster as this one, or has
+    /// abandoned this one.
+    #[error("{0} has taken its cluster over, or competes with it after a takeover")]
     TakenOver(Box<Handshake>),
 }
 

@@ -11,7 +11,7 @@ mod peer;
 mod report;
 mod snapshot;
 mod cluster_query;
-mod tagged;
+pub(crate) mod tagged;
 
 pub use crate::{
     configuration::{
@@ -25,7 +25,10 @@ pub use client::{
     SessionOffer,
 };
 pub use cluster_query::{ClusterQueryMessage, Topic};
-pub use handshake::{Ancestry, Handshake, MemberState, Quarantine, Relation};
+pub use handshake::{
+    Abandonment, AbandonmentStage, Ancestry, Handshake, HandshakeDetails, MemberState, PeerAddress, Quarantine,
+    Relation,
+};
 pub use peer::{
     AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRejection, PeerMessage,
     PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown, VoteRequest,

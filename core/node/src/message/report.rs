@@ -2,6 +2,7 @@
 
 use super::{Handshake, LinkRejection, Quarantine, Relation, tagged::tagged};
 use crate::{
+    configuration::role::ConfiguredRole,
     configuration::{Configuration, ConfigurationSpec, address::Addresses, layout::Layout, role::Placement},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     time::{Nanos, Time, unix_time::UnixTime},
@@ -144,6 +145,11 @@ pub struct Report {
     pub rejection: Option<(NodeId, LinkRejection)>,
     /// The members of other clusters that the driver has had a handshake with in the last minute.
     pub foreign_members: Vec<(Relation, Handshake)>,
+    /// The addresses and the roles of the members that were removed most recently. Filled in by the driver.
+    pub removed_members: Vec<(Addresses, ConfiguredRole)>,
+    /// Whether this member was restored from a backup, and has not stored a bootstrap yet. Its list of members may then
+    /// still be shortened.
+    pub may_shorten_members: bool,
     /// The configuration in force.
     pub spec: Option<ConfigurationSpec>,
     /// The zones of the members that have one.
@@ -166,6 +172,7 @@ tagged!(Report {
     8 member_startup_options, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreign_members, 21 addresses, 30 is_left_out,
     40 spec, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 service_versions, 46 is_catching_up,
+    47 removed_members, 48 may_shorten_members,
 });
 
 impl Report {
@@ -353,7 +360,7 @@ pub struct Host {
     /// Whether programs on the member's machine are `root` without a login.
     pub root_on_loopback: bool,
     /// The role in the member's own configuration. A new member gets it by default.
-    pub configured_role: crate::ConfiguredRole,
+    pub configured_role: ConfiguredRole,
     /// Every socket at which the member listens, including those that it does not advertise. Empty if the member's
     /// version does not report them.
     pub listeners: Vec<ListenerReport>,

@@ -38,12 +38,12 @@ macro_rules! tagged {
 }
 pub(super) use tagged;
 
-pub(super) fn encode(tag: u32, field: &impl Serialize) -> (u32, Vec<u8>) {
+pub(crate) fn encode(tag: u32, field: &impl Serialize) -> (u32, Vec<u8>) {
     (tag, postcard::to_allocvec(field).expect("plain values encode"))
 }
 
 /// Decodes `bytes` into `field`. Returns false unless `bytes` are exactly one value.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], field: &mut T) -> bool {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], field: &mut T) -> bool {
     let Ok((value, [])) = postcard::take_from_bytes(bytes) else { return false };
     *field = value;
     true

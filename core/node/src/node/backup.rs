@@ -60,7 +60,17 @@ impl<S: Service> Restoration<S> {
         leases: RestoredLeases,
         random: u64,
     ) -> Option<Self> {
-        let mut machine = state.prepare_restore(leases);
+        Self::of_prepared(node, configuration, state.prepare_restore(leases), random)
+    }
+
+    /// Like [`Restoration::new`], for the state of a data directory that was restored and has not started yet. The
+    /// state is written unchanged, so members agree on it however often each of them has repeated this.
+    pub fn of_prepared(
+        node: NodeId,
+        configuration: &Configuration,
+        mut machine: Machine<S>,
+        random: u64,
+    ) -> Option<Self> {
         let [_, highest_number] = machine.origin().to_words();
         if machine.applied().0.max(highest_number) >= SNAPSHOT_COUNTER_MAX / 2 {
             return None;

@@ -29,6 +29,7 @@ mod rate_limits;
 mod ready_reads;
 pub(crate) mod replay;
 mod requests;
+mod revision_floor;
 mod scrubber;
 mod snapshots;
 mod watches;
@@ -143,6 +144,8 @@ pub struct Node<S> {
     /// The reason for the quarantine. Until the quarantine is reported, also the ticket of the write that records it in
     /// the identity.
     quarantine: Option<(Quarantine, Option<Ticket>)>,
+    /// See [`Input::RevisionFloor`]. `None` once the revision has reached the floor.
+    revision_floor: Option<Revision>,
     /// The latest time passed in by the driver. It never goes back, even if the driver's time does.
     now: Time,
     clocks: clocks::Clocks,
@@ -282,6 +285,7 @@ impl<S: Service> Node<S> {
             config,
             phase: if quarantine.is_some() { Phase::Quarantined } else { Phase::Opening },
             quarantine,
+            revision_floor: None,
             now,
             clocks: clocks::Clocks::default(),
             rng,
@@ -356,6 +360,7 @@ impl<S: Service> Node<S> {
                 self.with_context(out, |replica, context| replica.record_bulk_transfer(context, peer));
             }
             Input::Quarantine(reason) => self.set_quarantine(out, reason),
+            Input::RevisionFloor(floor) => self.revision_floor = self.revision_floor.max(Some(floor)),
             Input::Newcomer(hello) if self.participates() => {
                 self.with_context(out, |replica, context| {
                     replica.peer_evidence.newcomer_hello_received(context, &replica.member, &hello)
@@ -616,6 +621,8 @@ impl<S: Service> Node<S> {
             forks: self.replica.peer_evidence.known_forks.iter().collect(),
             rejection: self.replica.member.rejection(self.now),
             foreign_members: Vec::new(),
+            removed_members: Vec::new(),
+            may_shorten_members: self.origin().is_waiting() && self.identity().bootstrapped.is_none(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
             spec: Some(self.configuration().spec().clone()),
             zones: self
@@ -807,6 +814,9 @@ impl<S: Service> Node<S> {
         self.is_execution_deferred = defers_execution && is_urgent;
         if !defers_execution {
             self.execute_and_open_window(out);
+        }
+        if let Some(floor) = self.revision_floor {
+            self.enforce_revision_floor(floor);
         }
         let applied = self.applied;
         self.with_context(out, |replica, context| replica.evict(context, applied));

@@ -7,7 +7,7 @@ use crate::{
         Caller, CallerRef,
         permissions::{Action, ClusterPermission, Denial, RequiredAuthorization, SESSION_DENIAL_TEXT},
     },
-    ids::{ConnectionId, NodeId},
+    ids::{ConnectionId, NodeId, Revision},
     interface::{NodeEvent, Output},
     limits::Limit,
     message::{
@@ -92,7 +92,7 @@ impl<S: Service> Node<S> {
                 Ok(Some(ClientResponse::Progress { request, is_pending: self.replica.is_pending(connection, request) }))
             }
             // A watch's responses are sent at the end of the loop iteration.
-            Body::Watch { from, credit, payload } => self.check_watch(out, &caller, &payload).and_then(|()| {
+            Body::Watch { from, credit, payload } => self.check_watch(out, &caller, from, &payload).and_then(|()| {
                 self.watches
                     .add(self.machine.service(), (connection, tag), caller, &payload, from, credit)
                     .map(|()| None)
@@ -423,10 +423,19 @@ impl<S: Service> Node<S> {
 
     /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, and one
     /// that is catching up has no new events yet. Such members accept only watches that tolerate stale data.
-    fn check_watch(&mut self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Rejection> {
+    fn check_watch(
+        &mut self,
+        out: &mut Vec<Output>,
+        caller: &Caller,
+        from: Revision,
+        watch: &[u8],
+    ) -> Result<(), Rejection> {
         let has_state =
             self.participates() && !self.replica.member.paxos().has_lost_state() && !self.origin().is_waiting();
-        if !has_state || self.has_outdated_permissions(caller.borrowed()) {
+        // A future revision may be one of an abandoned cluster. The watch must wait until the revision is raised, and
+        // then fails as compacted.
+        let may_be_abandoned = self.revision_floor.is_some() && from > self.machine.revision().next();
+        if !has_state || may_be_abandoned || self.has_outdated_permissions(caller.borrowed()) {
             return Err(Rejection::NotReady);
         }
         let action = Action::Watch(watch);

@@ -36,6 +36,8 @@ pub struct Leader {
     pub(super) is_disk_stalled: bool,
     /// The batch that starts a restored cluster, to be proposed before the window opens.
     pub(super) start_batch: Option<Batch>,
+    /// When this leader may propose a raise of the revision again, in case the last one was rejected when executed.
+    pub(super) next_revision_raise_at: Time,
     /// A change of the configuration, to be proposed next.
     pub(super) pending_change: Option<Batch>,
     /// The capacities in force at the end of this leader's log. Known once the window is open.

@@ -62,6 +62,7 @@ use crate::{
 use catch_up::CatchUp;
 use election::{Election, peer_paces::Paces, timer::ElectionEvent};
 use flow::{
+    RevisionRaise,
     admission::ExecutionTime,
     expiry_guard::ExecutionDelay,
     forwarding::Forwards,
@@ -95,6 +96,8 @@ pub struct Replica {
     /// The last batch that had commands or changed the revision, and when it was executed.
     pub(crate) last_write: (Index, Time),
     execution_delay: ExecutionDelay,
+    /// Set by the node while the revision is below its floor. A leader then proposes this instead of client requests.
+    pub(crate) revision_raise: Option<RevisionRaise>,
     fault: Option<Fault>,
     /// Set when this data directory must never vote again. The node takes the reason from here, and stores it on disk.
     pub(crate) quarantine_reason: Option<Quarantine>,
@@ -143,6 +146,7 @@ impl Replica {
             last_write: (Index::ZERO, now),
             execution_delay: ExecutionDelay::new(last_stored),
             peer_evidence: PeerEvidence::new(votes),
+            revision_raise: None,
             fault: None,
             quarantine_reason: None,
         };

@@ -6,7 +6,7 @@ use super::{PREFETCH_MAX, Service};
 use crate::{
     audit::AuditResult,
     caller::{
-        CallerRef,
+        Caller, CallerRef,
         permissions::{Action, AuthStatus, Denial, UserLimits},
     },
     configuration::{Configuration, capacity::Capacity},
@@ -83,6 +83,13 @@ pub trait Watchable {
     /// Called when the restored cluster starts. Revisions and ids continue at `first`, and no earlier revision can
     /// be read or watched.
     fn start_restored(&mut self, _first: u64) {}
+
+    /// The requests that raise the revision to `revision` and make all earlier revisions unreadable, with a caller who
+    /// is permitted to send them. A leader proposes them after a takeover was abandoned. `None` if the service has no
+    /// such requests, in which case its revisions continue where they were.
+    fn requests_to_skip_to(&self, _revision: Revision) -> Option<(Caller, Vec<Vec<u8>>)> {
+        None
+    }
 }
 
 /// Users, their permissions, and the audit log. By default everybody may do everything.

@@ -24,6 +24,10 @@ impl UnixTime {
         Self(unix_ns / NANOS_PER_MILLI)
     }
 
+    pub const fn as_nanos(self) -> u64 {
+        self.0.saturating_mul(NANOS_PER_MILLI)
+    }
+
     #[inline]
     pub fn is_known(self) -> bool {
         self != Self::UNKNOWN

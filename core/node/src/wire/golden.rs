@@ -4,7 +4,10 @@
 //! These bytes are frozen, so `UPDATE_EXPECT` does not rewrite them. A new message adds rows, and changes none.
 
 use super::{samples::*, *};
-use crate::message::PeerMessage;
+use crate::{
+    ids::{ClusterId, NodeId, Revision},
+    message::{Abandonment, AbandonmentStage, Handshake, HandshakeDetails, PeerAddress, PeerMessage},
+};
 use alloc::{format, string::String, vec::Vec};
 use core::fmt::Debug;
 
@@ -169,6 +172,31 @@ fn cluster_query_message_encoding_is_stable() {
     let mut messages = peer_messages();
     messages.retain(|message| matches!(message, PeerMessage::ClusterQuery(_)));
     check(&messages, expected);
+}
+
+#[test]
+fn handshake_encoding_is_stable() {
+    let expected = "
+        ClusterQuery b50c010014000000000000004ce2c67516500322
+          2607010000000000000001020000000000000200
+        ClusterQuery b50c01002b000000000000002f23486e71e41ed0
+          260a010000000000000001020000000000000000040101010202010303070103613a310101040401
+          030402
+    ";
+    let handshake = Handshake { node: NodeId(1), cluster: Some(ClusterId(2)), ..Handshake::default() };
+    let details = HandshakeDetails {
+        is_starting: true,
+        extended_successor: Some(ClusterId(3)),
+        former_peers: [PeerAddress { address: "a:1".into(), is_https: Some(true) }].into(),
+        abandonments: [Abandonment {
+            cluster: ClusterId(3),
+            revision_floor: Revision(4),
+            stage: AbandonmentStage::RevisionRaised,
+        }]
+        .into(),
+    };
+    let handshakes = [handshake.clone().into_greeting(), Handshake { details: Some(details.into()), ..handshake }];
+    check(&handshakes.map(|handshake| PeerMessage::ClusterQuery(handshake.into_message().into())), expected);
 }
 
 #[test]

@@ -2,9 +2,9 @@
 //! does, and then changes one fact at a time so that it no longer does.
 
 use iosdb_core::{
-    Addresses, ClusterId, DataDirectoryId, Nanos, NodeId, RamCluster, UnixTime,
-    lifecycle::{Gate, Metadata},
-    message::{Ancestry, Handshake, MemberState},
+    Addresses, ClusterId, DataDirectoryId, Nanos, NodeId, RamCluster, Revision, UnixTime,
+    lifecycle::{Contact, Gate, JoinedLearner, Metadata},
+    message::{Abandonment, AbandonmentStage, Ancestry, Handshake, HandshakeDetails, MemberState, PeerAddress},
 };
 use iosdb_store::Store;
 
@@ -48,13 +48,51 @@ fn cluster_and_handshake(size: u8) -> (RamCluster<Store>, IncomingHandshake) {
     (cluster, IncomingHandshake { metadata, other, dialed: None, is_certified: true, now: UnixTime(2) })
 }
 
+/// Passes a handshake to the gate of n0, and returns whether its connection may become a link.
+fn receive(gate: &mut Gate, cluster: &RamCluster<Store>, incoming: &IncomingHandshake) -> bool {
+    let node = cluster.node(N0).unwrap();
+    let contact = Contact { other: &incoming.other, dialed: incoming.dialed, certifies: &|_| incoming.is_certified };
+    let verdict = gate.decide(node, incoming.now, contact);
+    gate.apply(node, incoming.now, contact, &verdict);
+    verdict.may_link
+}
+
 fn causes_quarantine(cluster: &RamCluster<Store>, incoming: &IncomingHandshake) -> bool {
     let mut gate = Gate::new(incoming.metadata.clone());
-    assert!(
-        !gate.admits(cluster.node(N0).unwrap(), incoming.now, &incoming.other, incoming.dialed, &|_| incoming
-            .is_certified)
-    );
+    assert!(!receive(&mut gate, cluster, incoming));
     gate.metadata.quarantine.is_some()
+}
+
+fn peer_address(address: &str) -> PeerAddress {
+    PeerAddress { address: address.into(), is_https: None }
+}
+
+fn details_of(handshake: &mut Handshake) -> &mut HandshakeDetails {
+    handshake.details.get_or_insert_default()
+}
+
+fn abandonment_of(cluster: Option<ClusterId>, stage: AbandonmentStage) -> Abandonment {
+    Abandonment { cluster: cluster.unwrap(), revision_floor: Revision(1 << 40), stage }
+}
+
+/// A cluster of three, and the response of its successor at the address of n1.
+fn cluster_and_successor() -> (RamCluster<Store>, IncomingHandshake) {
+    let (cluster, mut incoming) = cluster_and_handshake(3);
+    let own_cluster = cluster.node(N0).unwrap().status().cluster.unwrap();
+    incoming.other.ancestry.ancestors = vec![(own_cluster, DataDirectoryId(1))];
+    incoming.dialed = Some("n1:1");
+    (cluster, incoming)
+}
+
+/// A successor with `size` voters, and the response of another successor of the same cluster.
+fn two_successors(size: u8) -> (RamCluster<Store>, IncomingHandshake) {
+    let (cluster, mut incoming) = cluster_and_handshake(size);
+    incoming.metadata.founded_at = None;
+    incoming.metadata.ancestry.ancestors = vec![(ClusterId(1), DataDirectoryId(1))];
+    incoming.metadata.former_peers = vec![peer_address("old:1")];
+    incoming.other.ancestry.ancestors = vec![(ClusterId(1), DataDirectoryId(2))];
+    incoming.dialed = Some("old:1");
+    (cluster, incoming)
 }
 
 /// Asserts that `incoming` causes a quarantine, and that each of `changes` alone prevents it.
@@ -93,35 +131,156 @@ fn only_a_recent_single_member_bootstrap_yields_to_an_existing_cluster() {
 }
 
 #[test]
-fn a_takeover_is_believed_only_at_the_address_of_its_disk() {
-    let (cluster, mut incoming) = cluster_and_handshake(3);
-    let membership = cluster.node(N0).unwrap().membership();
-    incoming.other.ancestry.ancestors = vec![(membership.bootstrapped.unwrap().cluster, membership.voters[&N1].nonce)];
-    incoming.dialed = Some("n1:1");
+fn a_new_member_of_a_larger_cluster_yields_only_if_its_name_is_listed() {
+    let (_, mut incoming) = cluster_and_handshake(3);
+    let mut cluster = RamCluster::new(3, Store::default());
+    cluster.ids().iter().for_each(|id| cluster.stop(id));
+    cluster.replace_disk(N0, iosdb_core::journal::format(N0, DataDirectoryId(5), &cluster.configuration));
+    cluster.start(N0).unwrap();
+    assert!(causes_quarantine(&cluster, &incoming));
+    incoming.other.expected.as_mut().unwrap().2.name = Some("other".into());
+    assert!(!causes_quarantine(&cluster, &incoming));
+    incoming.metadata.addresses.retain(|id, _| *id == N0);
+    assert!(causes_quarantine(&cluster, &incoming), "a member that would begin alone yields on its address");
+}
+
+#[test]
+fn a_takeover_is_believed_only_at_the_address_of_a_member() {
+    let (cluster, mut incoming) = cluster_and_successor();
     assert_needs_all(
         &cluster,
         &incoming,
         &[
             ("a caller", |incoming| incoming.dialed = None),
             ("a rehearsal", |incoming| incoming.dialed = Some("elsewhere:1")),
-            ("another member's address", |incoming| incoming.dialed = Some("n2:1")),
             ("another ancestor", |incoming| incoming.other.ancestry.ancestors[0].0 = ClusterId(8)),
-            ("a restore", |incoming| incoming.other.ancestry.ancestors.clear()),
+            ("a restore or a clone", |incoming| incoming.other.ancestry.ancestors.clear()),
+            ("abandoned by a quorum", |incoming| {
+                incoming.metadata.abandonments =
+                    vec![abandonment_of(incoming.other.cluster, AbandonmentStage::RevisionRaised)]
+            }),
         ],
     );
+    incoming.metadata.abandonments = vec![abandonment_of(incoming.other.cluster, AbandonmentStage::OtherMemberResumed)];
+    assert!(causes_quarantine(&cluster, &incoming), "resuming another member does not bind this one");
+    incoming.dialed = Some("n2:1");
+    assert!(causes_quarantine(&cluster, &incoming), "any member of the successor can tell");
+    incoming.dialed = Some("learner:1");
+    incoming.metadata.learners.insert(NodeId(9), JoinedLearner { peer: peer_address("learner:1"), is_reserved: true });
+    assert!(causes_quarantine(&cluster, &incoming), "a learner can take over too");
+}
+
+#[test]
+fn a_successor_yields_to_another_unless_only_it_has_added_a_voter() {
+    let (cluster, incoming) = two_successors(1);
+    assert_needs_all(
+        &cluster,
+        &incoming,
+        &[
+            ("a caller", |incoming| incoming.dialed = None),
+            ("a rehearsal", |incoming| incoming.dialed = Some("elsewhere:1")),
+            ("this cluster has taken over a successor with an added voter", |incoming| {
+                incoming.metadata.extended_successor = Some(ClusterId(2))
+            }),
+            ("this cluster's own ancestor", |incoming| {
+                incoming.metadata.ancestry.ancestors.push((incoming.other.cluster.unwrap(), DataDirectoryId(3)))
+            }),
+        ],
+    );
+    let mut shrunk = incoming.clone();
+    shrunk.metadata.extended_successor = cluster.node(N0).unwrap().status().cluster;
+    assert!(!causes_quarantine(&cluster, &shrunk), "a voter was added, and removed again");
+    let mut sibling = incoming.clone();
+    sibling.metadata.extended_successor = Some(ClusterId(1));
+    assert!(causes_quarantine(&cluster, &sibling), "a voter of a common ancestor counts for neither side");
+
+    let (cluster, mut incoming) = two_successors(2);
+    assert!(!causes_quarantine(&cluster, &incoming));
+    details_of(&mut incoming.other).extended_successor = Some(ClusterId(2));
+    assert!(!causes_quarantine(&cluster, &incoming), "only an ancestor of the other cluster has added a voter");
+    details_of(&mut incoming.other).extended_successor = incoming.other.cluster;
+    assert!(causes_quarantine(&cluster, &incoming));
+}
+
+#[test]
+fn only_a_current_member_is_believed_about_an_abandonment() {
+    let (cluster, mut incoming) = two_successors(2);
+    incoming.other.cluster = cluster.node(N0).unwrap().status().cluster;
+    details_of(&mut incoming.other).abandonments =
+        vec![abandonment_of(Some(ClusterId(9)), AbandonmentStage::RevisionRaised)];
+    for (dialed, announced, is_believed) in
+        [(Some("old:1"), "n1:1", false), (None, "old:1", false), (Some("n1:1"), "n1:1", true), (None, "n1:1", true)]
+    {
+        incoming.dialed = dialed;
+        incoming.other.addresses.peer = Some(announced.into());
+        let mut gate = Gate::new(incoming.metadata.clone());
+        receive(&mut gate, &cluster, &incoming);
+        assert_eq!(gate.metadata.revision_floor().is_some(), is_believed, "{dialed:?} {announced}");
+    }
+}
+
+#[test]
+fn a_successor_yields_to_its_ancestor_once_a_quorum_has_abandoned_it() {
+    let (cluster, mut incoming) = two_successors(2);
+    let own_cluster = cluster.node(N0).unwrap().status().cluster;
+    incoming.other.cluster = Some(ClusterId(1));
+    incoming.other.ancestry.ancestors.clear();
+    for (stage, yields) in [(AbandonmentStage::ThisMemberResumed, false), (AbandonmentStage::RevisionRaised, true)] {
+        details_of(&mut incoming.other).abandonments = vec![abandonment_of(own_cluster, stage)];
+        assert_eq!(causes_quarantine(&cluster, &incoming), yields, "{stage:?}");
+    }
+}
+
+#[test]
+fn a_quarantined_member_resumes_once_its_cluster_has_abandoned_the_takeover() {
+    let (cluster, mut incoming) = cluster_and_successor();
+    let successor = incoming.other.cluster;
+    let mut gate = Gate::new(incoming.metadata.clone());
+    receive(&mut gate, &cluster, &incoming);
+    incoming.other.cluster = cluster.node(N0).unwrap().status().cluster;
+    incoming.other.ancestry.ancestors.clear();
+    for (stage, is_certified, resumes) in [
+        (AbandonmentStage::ThisMemberResumed, true, false),
+        (AbandonmentStage::RevisionRaised, false, false),
+        (AbandonmentStage::RevisionRaised, true, true),
+    ] {
+        details_of(&mut incoming.other).abandonments = vec![abandonment_of(successor, stage)];
+        incoming.is_certified = is_certified;
+        receive(&mut gate, &cluster, &incoming);
+        assert_eq!(gate.metadata.quarantine.is_none(), resumes, "{stage:?}");
+    }
+}
+
+#[test]
+fn only_a_caller_that_announces_support_gets_details() {
+    let (cluster, IncomingHandshake { metadata, other, .. }) = cluster_and_handshake(3);
+    let gate = Gate::new(metadata);
+    let node = cluster.node(N0).unwrap();
+    assert_eq!(gate.respond(node, &other).unwrap().details, None);
+    let response = gate.respond(node, &other.clone().into_greeting()).unwrap();
+    assert!(response.details.is_some());
+    assert_eq!(Handshake::from_message(&response.clone().into_message()), Some(response.clone()));
+
+    let mut starting = response;
+    details_of(&mut starting).is_starting = true;
+    assert_eq!(starting.into_response_to(&other), None);
 }
 
 #[test]
 fn a_few_foreign_members_are_reported_for_a_minute() {
-    let (cluster, IncomingHandshake { metadata, other, now, .. }) = cluster_and_handshake(3);
-    let mut gate = Gate::new(metadata);
+    let (cluster, mut incoming) = cluster_and_handshake(3);
+    let mut gate = Gate::new(incoming.metadata.clone());
     let node = cluster.node(N0).unwrap();
     for id in (1..=9).map(NodeId) {
-        gate.admits(node, now, &Handshake { node: id, addresses: addresses(id), ..other.clone() }, None, &|_| true);
+        incoming.other.node = id;
+        incoming.other.addresses = addresses(id);
+        receive(&mut gate, &cluster, &incoming);
     }
     for (seconds, expected) in [(59, 2..10), (60, 0..0)] {
-        gate.observe(node, now + Nanos::secs(seconds));
-        assert!(gate.foreign_members().iter().map(|(_, member)| member.node.0).eq(expected), "after {seconds} s");
+        gate.observe(node, incoming.now + Nanos::secs(seconds));
+        let mut report = node.report();
+        gate.complete_report(&mut report);
+        assert!(report.foreign_members.iter().map(|(_, member)| member.node.0).eq(expected), "after {seconds} s");
     }
 }
 

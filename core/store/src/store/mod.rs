@@ -35,7 +35,9 @@ pub(crate) use snapshot::{is_change, is_head};
 pub(crate) use stream::stream_point_in;
 
 use crate::{
-    List, Metadata, Operation, Pair, Watch, WorkLimits, is_refresh,
+    List, Metadata, Operation, Pair, Watch, WorkLimits,
+    auth::ROOT,
+    encode_list, is_refresh,
     reply::{self, ReplyWriter},
     request,
 };
@@ -44,7 +46,7 @@ use core::{mem, num::NonZeroU64};
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
-    CallerRef, Capacity, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Nanos, Revision, Time, UnixTime,
+    Caller, CallerRef, Capacity, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Nanos, Revision, Time, UnixTime,
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
@@ -439,6 +441,13 @@ impl Watchable for Store {
 
     fn start_restored(&mut self, first: u64) {
         self.restart_counters_at(first);
+    }
+
+    fn requests_to_skip_to(&self, revision: Revision) -> Option<(Caller, Vec<Vec<u8>>)> {
+        // Only root may raise the revision. That user always exists while authentication is enabled.
+        let root = Caller::ANONYMOUS.with_user(ROOT).expect("the name is valid").with_program("ios recover resume");
+        let operations = [Operation::RaiseRevision { revision }, Operation::Compact { revision }];
+        Some((root, operations.map(|operation| encode_list(&[operation])).into()))
     }
 }
 

@@ -37,6 +37,10 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
             if other.leader.is_none() {
                 text += ". If the older cluster has lost its quorum, first follow `ios doctor` there";
             }
+            if subject.status.cluster.is_none() && member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
+                text += ". If you are replacing the older cluster on purpose, restart all new members with the same \
+                    new --initial-cluster-token";
+            }
             let abandon_own = format!("to abandon the writes of this member (up to revision {revision}),");
             let abandon_older = format!(
                 "to abandon the older cluster instead, with its writes up to revision {}, resume this member",
@@ -45,6 +49,26 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
             Hint::from(text)
                 .with_last_resort(join(subject, other).prefixed_with(&abandon_own))
                 .with_last_resort(resume(&abandon_older))
+        }
+        // Only a cluster that was created by a takeover has ancestors, so this is the original cluster.
+        Quarantine::TakenOver(other) if other.ancestry.ancestors.is_empty() => {
+            let text = format!(
+                "an operator has abandoned this takeover, and the original cluster has continued. Send the clients to \
+                 {other}. The files of this member end at revision {revision}: {SAVE_WRITES_HINT}"
+            );
+            Hint::from(text).with_last_resort(join(subject, other).prefixed_with("to return to the original cluster,"))
+        }
+        Quarantine::TakenOver(other) if !other.ancestry.descends_from(subject.status.cluster) => {
+            let text = format!(
+                "two clusters have come from one, and only one may serve. The files of this member end at revision \
+                 {revision}. Run `ios doctor` at {other} too, and choose the cluster to keep: {SAVE_WRITES_HINT}"
+            );
+            Hint::from(text)
+                .with_last_resort(join(subject, other).prefixed_with("to keep the other cluster,"))
+                .with_last_resort(resume(
+                    "to keep this cluster, and to abandon the other one with its writes, stop that cluster, and resume \
+                     this member",
+                ))
         }
         Quarantine::TakenOver(other) => {
             let text = format!(
@@ -186,10 +210,15 @@ pub(super) fn foreign_member(subject: &Subject<'_>) -> Hint {
         .foreign_members
         .iter()
         .any(|(relation, _)| matches!(relation, Relation::Ancestor | Relation::Rival));
+    let has_other_token = subject.report.foreign_members.iter().any(|(relation, _)| *relation == Relation::OtherToken);
     let text = match is_related {
         true => {
             "keep clients away from it, and stop it: its writes never reach this cluster. Its log says how to \
              bring it back as a new member"
+        }
+        false if subject.status.cluster.is_none() && !has_other_token => {
+            "that cluster has a member of another name at this address. If this member should belong to it, remove \
+             that member there, add this one, and let it join. Otherwise nothing needs to be done here"
         }
         false if subject.status.cluster.is_none() => {
             "all members of a new cluster need the same token; correct it, and restart"

@@ -4,9 +4,14 @@ use super::{
     LastResort, Subject,
     hint::{Hint, REBUILD_PROCEDURE, ios_command, is_bootstrap_incomplete, restart, stop_and_replace},
 };
-use crate::{access::RENEWAL_HINT, members::leader_of, package, serve_command::ProcessManager};
+use crate::{
+    access::RENEWAL_HINT,
+    members::{StartInfo, leader_of},
+    package,
+    serve_command::ProcessManager,
+};
 use iosdb_config::shell_commands::quoted;
-use iosdb_core::message::{Report, ReportedRole, Storage};
+use iosdb_core::message::{Quarantine, Report, ReportedRole, Storage};
 use iosdb_server::conditions::{smallest_voters, unreachable_peers};
 
 const RECOVERY_NOTE: &str = "the member recovers automatically";
@@ -117,7 +122,24 @@ pub(super) fn disk_nearly_full(subject: &Subject<'_>) -> Hint {
 // ---- Consensus.
 
 pub(super) fn bootstrapping(subject: &Subject<'_>) -> Hint {
-    let hint = Hint::from("start the missing members; if they run, check their `peer` addresses and the network");
+    let mut text = "start the missing members; if they run, check their `peer` addresses and the network".to_owned();
+    let has_flags = subject.member.start.as_ref().is_some_and(StartInfo::has_etcd_flags);
+    if subject.members.iter().any(|member| matches!(member.quarantine(), Some(Quarantine::ClusterConflict(_)))) {
+        text = "other members of this new cluster are in quarantine, because an older cluster with the same token was \
+            still running when they started. Follow the steps for those members first"
+            .to_owned();
+    } else if subject.report.may_shorten_members {
+        let list = if has_flags { "--initial-cluster" } else { "the configuration file" };
+        text += &format!(
+            ". To begin without a machine that stays down, remove it from {list} on all other machines, and restart \
+             them. A majority of the restored members must remain. Only a change of the list counts, so a member that \
+             had the short list already must first start once with the full one"
+        );
+    } else if subject.status.cluster.is_none() && has_flags {
+        text += ". To begin without a machine that stays down, remove it from --initial-cluster on all other \
+            machines, and restart them";
+    }
+    let hint = Hint::from(text);
     if is_bootstrap_incomplete(subject.members) { hint.with_last_resort(REBUILD_PROCEDURE) } else { hint }
 }
 

@@ -2,10 +2,18 @@
 
 use crate::{Site, assert_fails, eventually, transfer};
 use bank::Bank;
-use iosdb_embed::{Client, ClusterFile, Edit, NodeId, Start, Tls};
+use iosdb_embed::{Client, ClusterFile, Context, Edit, NodeId, Start, StateMachine, Tls};
 use iosdb_harness::{Addresses, unique_loopback_address};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use std::{fs, thread};
+use serde::{Deserialize, Deserializer, Serialize};
+use std::{
+    fs,
+    sync::{
+        RwLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+    thread,
+};
 
 const TLS: &str = r#"[tls]
 certificate = "client{id}.crt"
@@ -112,4 +120,62 @@ fn a_survivor_takes_over_once_and_the_others_join() {
     let members = [(2, Start::Takeover), (0, Start::Restart)].map(|(id, start)| site.start::<Bank>(id, start).unwrap());
     assert_eq!(members[1].query(1).unwrap(), 70);
     assert_eq!(members[0].members().unwrap().voters.len(), 2);
+}
+
+/// While a test holds this lock, a member cannot finish loading a [`Counter`] that is not zero.
+static LOAD_LOCK: RwLock<()> = RwLock::new(());
+static LOADS_BEGUN: AtomicUsize = AtomicUsize::new(0);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Counter {
+    #[serde(deserialize_with = "load_slowly")]
+    total: u64,
+}
+
+fn load_slowly<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let total = u64::deserialize(deserializer)?;
+    if total > 0 {
+        LOADS_BEGUN.fetch_add(1, Ordering::SeqCst);
+        drop(LOAD_LOCK.read());
+    }
+    Ok(total)
+}
+
+impl StateMachine for Counter {
+    const NAME: &str = "counter";
+    type Command = u64;
+    type Reply = ();
+    type Query = ();
+    type QueryReply = u64;
+
+    fn apply(&mut self, amount: u64, _: &Context) {
+        self.total += amount;
+    }
+
+    fn query(&self, (): ()) -> u64 {
+        self.total
+    }
+}
+
+#[test]
+fn a_stale_member_does_not_take_over_while_a_quorum_is_starting() {
+    let site = Site::new(3, "");
+    let [first, second, stale] = [0, 1, 2].map(|id| site.start::<Counter>(id, Start::Bootstrap).unwrap());
+    stale.query(()).unwrap();
+    drop(stale);
+    first.propose(7).unwrap();
+    assert_eq!(second.query(()).unwrap(), 7);
+    drop((first, second));
+
+    thread::scope(|scope| {
+        let loading_is_blocked = LOAD_LOCK.write().unwrap();
+        LOADS_BEGUN.store(0, Ordering::SeqCst);
+        let site = &site;
+        let starting = [0, 1].map(|id| scope.spawn(move || site.start::<Counter>(id, Start::Restart).unwrap()));
+        eventually(|| (LOADS_BEGUN.load(Ordering::SeqCst) >= 2).then_some(()));
+        let stale = site.start::<Counter>(2, Start::Takeover).unwrap();
+        drop(loading_is_blocked);
+        let _members = starting.map(|thread| thread.join().unwrap());
+        assert_eq!(stale.query(()).unwrap(), 7);
+    });
 }

@@ -251,14 +251,18 @@ fn foreign_member(report: &Report) -> Option<String> {
         .reduce(|all, next| format!("{all}; {next}"))
 }
 
-fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
+fn bootstrapping(Report { status, may_shorten_members, .. }: &Report) -> Option<String> {
     (status.cluster.is_none() || status.role == ReportedRole::Bootstrapping).then(|| {
         let count = status.members.len();
         let missing = names(&unreachable_peers(status));
         if missing.is_empty() {
             return "first start: the members are up, and are forming the cluster".to_owned();
         }
-        format!("first start: waiting until all {count} members have been up once; missing: {missing}")
+        let waiting = format!("first start: waiting until all {count} members have been up once; missing: {missing}");
+        if *may_shorten_members && count > 2 {
+            return format!("{waiting}. A restored cluster can also begin with a majority of its members");
+        }
+        waiting
     })
 }
 

@@ -31,12 +31,13 @@ pub(crate) use metadata::MetadataWriter;
 pub use owner::Owner;
 
 use iosdb_core::{
-    Configuration, DiskError, FileId, ReadDisk, UnixTime,
+    ClusterId, Configuration, DiskError, FileId, ReadDisk, UnixTime,
     journal::{Identity, identity_of},
     lifecycle::Metadata,
     message::Quarantine,
     recover::identity_in,
 };
+use iosdb_net::clock::unix_ns;
 use rustix::{
     fs::{Access, AtFlags, CWD, FlockOperation, OFlags, accessat, flock},
     io::Errno,
@@ -213,6 +214,13 @@ impl Directory {
         Self::open_checked(data, find_with_disk(data)?, Access::READ_OK)?.directory_handle.request_resume()
     }
 
+    /// Stores the operator's decision to [abandon](Metadata::abandon) `cluster`.
+    pub fn abandon(&self, cluster: ClusterId) -> Result<(), DirectoryError> {
+        let mut metadata = self.metadata();
+        metadata.abandon(cluster, UnixTime::from_nanos(unix_ns()));
+        self.directory_handle.store_metadata(&metadata)
+    }
+
     /// The genesis configuration of this directory's cluster. `configured` is the configuration that the member was
     /// started with. After the bootstrap, the `genesis` file takes precedence over `configured`. So `configured` may
     /// list the current members and settings instead of the initial ones. Only the field `application` must be the
@@ -220,11 +228,12 @@ impl Directory {
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
         let identity = identity_in(self);
         let metadata = self.metadata();
-        let is_successor = !metadata.ancestry.ancestors.is_empty();
+        let is_made_from_survivor = metadata.is_made_from_survivor();
         let is_usable = |recorded: &Configuration| {
             let hash_matches = match &identity {
                 Ok(identity) => {
-                    (is_successor || identity.bootstrapped.is_some()) && identity.has_genesis(recorded.genesis_hash())
+                    (is_made_from_survivor || identity.bootstrapped.is_some())
+                        && identity.has_genesis(recorded.genesis_hash())
                 }
                 Err(error) => error.is_identity_lost(),
             };

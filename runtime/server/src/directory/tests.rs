@@ -71,7 +71,7 @@ fn a_directory_with_data_is_never_mistaken_for_an_empty_one() {
 fn the_first_configuration_survives_the_corruption_of_any_file() {
     let edited = Configuration::new(ConfigurationSpec { window: 7, ..Default::default() }).unwrap();
     let mut metadata = Metadata::default().of_cluster(&configuration(), [].into());
-    metadata.ancestry.ancestors.push((iosdb_core::ClusterId(1), iosdb_core::DataDirectoryId(1)));
+    metadata.ancestry.ancestors.push((ClusterId(1), iosdb_core::DataDirectoryId(1)));
     for name in metadata::COPIES.into_iter().chain([GENESIS]) {
         let root = with_files(&[]);
         format(root.path()).unwrap();

@@ -180,6 +180,7 @@ impl<S: Service> EventLoop<S> {
             ClusterQueryMessage::Query { .. } if self.pending_queries.len() == QUERIES_MAX => {}
             // The peer links handle these messages themselves.
             ClusterQueryMessage::Handshake(_)
+            | ClusterQueryMessage::DetailedHandshake(..)
             | ClusterQueryMessage::MembershipRequest
             | ClusterQueryMessage::Membership(_)
             | ClusterQueryMessage::Hints(_) => {}

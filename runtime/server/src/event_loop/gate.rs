@@ -7,9 +7,9 @@ use crate::{
     links::peers::HandshakePolicy,
 };
 use iosdb_core::{
-    Input, Node, NodeId, Time, UnixTime,
-    lifecycle::{Gate, Metadata},
-    message::Handshake,
+    Input, Node, Time, UnixTime,
+    lifecycle::{Contact, DialTarget, Gate, Metadata},
+    message::{AbandonmentStage, Handshake},
     service::Service,
 };
 use iosdb_net::clock::unix_ns;
@@ -41,16 +41,30 @@ impl GateDriver {
 }
 
 impl<S: Service> HandshakePolicy for (&mut Gate, &Node<S>) {
-    fn greet(&self, peer: NodeId) -> Option<Handshake> {
-        Some(self.0.greet(self.1, peer))
+    fn greet(&self, target: DialTarget, address: &str) -> Option<Handshake> {
+        let (gate, node) = self;
+        Some(match target {
+            DialTarget::Member(peer) => gate.greet_member(node, peer),
+            DialTarget::Probe(_) => gate.greet_address(node, address),
+        })
     }
 
     fn respond(&self, caller: &Handshake) -> Option<Handshake> {
-        Some(self.0.respond(self.1, caller))
+        let (gate, node) = self;
+        gate.respond(node, caller)
     }
 
-    fn admits(&mut self, other: &Handshake, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool {
-        self.0.admits(self.1, UnixTime::from_nanos(unix_ns()), other, dialed, certifies)
+    fn follow_up(&self, response: &Handshake) -> Option<Handshake> {
+        let (gate, node) = self;
+        gate.follow_up(node, response)
+    }
+
+    fn receive(&mut self, contact: Contact<'_>) -> bool {
+        let (gate, node) = self;
+        let now = UnixTime::from_nanos(unix_ns());
+        let verdict = gate.decide(node, now, contact);
+        gate.apply(node, now, contact, &verdict);
+        verdict.may_link
     }
 }
 
@@ -63,6 +77,7 @@ impl<S: Service> EventLoop<S> {
         directory_handle.resume_if_requested(&mut gate.metadata);
         self.peers.close_links(now, |peer| Some(peer) == rejecting_peer, &mut self.state.inputs);
         self.publish_metadata();
+        self.update_probes();
         self.log_recovery_procedure();
         // Wait until the first entry of the new configuration is applied, because only then does a quorum of the new
         // voters hold all earlier entries.
@@ -72,19 +87,35 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// If the metadata has changed, stores it and tells the node about its quarantine.
+    /// If the metadata has changed, stores it, and tells the node about its quarantine and its revision floor.
     pub(super) fn publish_metadata(&mut self) {
         let metadata = &self.gate.gate.metadata;
-        if self.gate.published.as_ref() != Some(metadata) {
-            self.gate.published = Some(metadata.clone());
-            self.gate.writer.store(metadata.clone());
-            // Put the input at the front, so that no request that is already queued is served before the quarantine
-            // takes effect.
-            self.state.inputs.push_front(Input::Quarantine(metadata.quarantine.clone()));
-            if self.peers.handshakes.probes != metadata.former_peers() {
-                self.peers.handshakes.probes = metadata.former_peers();
-                self.update_members();
+        if self.gate.published.as_ref() == Some(metadata) {
+            return;
+        }
+        let published = self.gate.published.replace(metadata.clone());
+        self.gate.writer.store(metadata.clone());
+        // Put the inputs at the front, so that no request that is already queued is served before they take effect.
+        self.state.inputs.push_front(Input::Quarantine(metadata.quarantine.clone()));
+        if let Some(floor) = metadata.revision_floor() {
+            self.state.inputs.push_front(Input::RevisionFloor(floor));
+            let is_new = published.and_then(|published| published.revision_floor()) != Some(floor);
+            let is_pending = metadata.abandonments.iter().any(|known| known.stage != AbandonmentStage::RevisionRaised);
+            if is_new && is_pending && self.node.service().requests_to_skip_to(floor).is_some() {
+                tracing::warn!(
+                    "a takeover was abandoned. Before this cluster accepts a write, it raises its revision above those \
+                     of the abandoned cluster, and compacts its history. Watches must start over"
+                );
             }
+        }
+        self.update_probes();
+    }
+
+    fn update_probes(&mut self) {
+        let probes = self.gate.gate.probes(&self.node);
+        if self.peers.handshakes.probes != probes {
+            self.peers.handshakes.probes = probes;
+            self.update_members();
         }
     }
 

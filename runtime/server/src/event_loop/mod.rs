@@ -527,7 +527,9 @@ impl<S: Service> EventLoop<S> {
             round_trips: self.round_trips.iter().map(|(peer, times)| (*peer, times.median())).collect(),
             ..self.host_info.report(now, self.disk.sync_times(), self.disk.storage(now))
         };
-        Report { host, foreign_members: self.gate.gate.foreign_members(), ..report }
+        let mut report = Report { host, ..report };
+        self.gate.gate.complete_report(&mut report);
+        report
     }
 
     /// The resource usage of the client side, with the node's own rejections added.

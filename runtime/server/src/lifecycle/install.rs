@@ -9,6 +9,7 @@ use iosdb_core::{
     backup::{Origin, Restoration, RestoredLeases},
     journal,
     lifecycle::Metadata,
+    recover::SurvivingDisk,
     service::{Machine, Service},
 };
 use iosdb_net::clock::unix_ns;
@@ -67,6 +68,25 @@ pub(super) fn install_state<S: Service>(
     install(data, replaces, (identity.node, identity.genesis), metadata, restoration)
 }
 
+/// Restores the state of a restored disk again, for the members in `config`. The old disk is set aside.
+pub(super) fn change_restored_members<S: Service + Default>(
+    config: &ServerConfig,
+    metadata: Metadata,
+) -> Result<(), ServerError> {
+    let ServerConfig { data, node, configuration, options, .. } = config;
+    let mut directory = Directory::open(data)?;
+    let old_genesis = Configuration::decode(&directory.metadata().genesis).unwrap_or(configuration.clone());
+    let disk = SurvivingDisk::read(&old_genesis, options, S::default(), &mut directory);
+    let state = disk.map_err(|error| ServerError::Open { data: data.clone(), error })?.into_restored_state();
+    let random = random()? as u64;
+    let restoration = state.and_then(|state| Restoration::of_prepared(*node, configuration, state, random));
+    let corruption = || io::Error::other("its snapshot is corrupt. Move it away, and restore the backup again");
+    let restoration = restoration.ok_or_else(corruption).map_err(system_error("read the restored data directory"))?;
+    let metadata = Metadata { genesis: configuration.encode(), ..metadata };
+    perform(&directory.member.begin_installation(&metadata)?, restoration)?;
+    directory.member.commit().map_err(ServerError::Directory)
+}
+
 /// Installs a disk that joins the cluster of `membership` as `node`.
 pub(super) fn join(
     config: &ServerConfig,
@@ -82,7 +102,7 @@ pub(super) fn join(
     if cluster_application != own_application {
         return Err(join_error(format!("it runs the application {cluster_application}, and not {own_application}")));
     }
-    let bootstrapped = membership.bootstrapped.clone().expect("only a running cluster has a place");
+    let bootstrapped = membership.bootstrapped.clone().expect("only a running cluster admits a joining member");
     let hash = bootstrapped.genesis;
     let actions = journal::format_to_join(node, random()?, &genesis, bootstrapped);
     let actions =

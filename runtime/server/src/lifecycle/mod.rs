@@ -1,6 +1,5 @@
 //! Performs the steps of a [`Startup`] on a real data directory, for every kind of [`ServerBinary`].
 
-mod callers;
 pub(crate) mod install;
 mod takeover;
 
@@ -8,18 +7,18 @@ pub use takeover::{Takeover, TakeoverError};
 
 use crate::{
     Directory, DirectoryState, ServerConfig, ServerError,
-    links::markers::is_undialed,
-    server::{bind_peers, serve_probes_during},
+    links::{handshake_session::HandshakeSession, markers::is_undialed},
+    server::{bind_peers, listen, serve_probes_during, system_error},
 };
-use callers::{HandshakeSession, local_addresses};
 use iosdb_core::{
     ClusterId, Membership, NodeId, UnixTime,
     backup::RestoredLeases,
     lifecycle::{Contents, Intent, Metadata, StartRejection, Startup, Step, TakeoverRejection},
+    message::Handshake,
     recover::identity_in,
     service::{Machine, Service},
 };
-use iosdb_net::clock::unix_ns;
+use iosdb_net::{BoundSocket, clock::unix_ns, names::is_loopback, tls::Certificates};
 use std::{path::Path, time::Duration};
 
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
@@ -65,7 +64,7 @@ pub fn prepare<P: ServerBinary>(binary: &mut P, data: &Path, intent: Intent) -> 
         wait_reason: String::new(),
     };
     let mut next = driver.decide()?;
-    while !matches!(next.1, Step::Start | Step::Wait | Step::Listen | Step::TakeOver) {
+    while !may_take_long(&next.1) && next.1 != Step::Start {
         next = driver.perform(next)?;
     }
     if next.1 == Step::Start {
@@ -80,6 +79,11 @@ pub fn prepare<P: ServerBinary>(binary: &mut P, data: &Path, intent: Intent) -> 
         Ok(next.0)
     };
     serve_probes_during(&config, lacks_data, finish).map_err(|error| driver.binary.failed(error))?
+}
+
+/// Whether health checks must be served while `step` is performed.
+fn may_take_long(step: &Step) -> bool {
+    matches!(step, Step::Wait | Step::Listen | Step::TakeOver | Step::Clone(..) | Step::ChangeRestoredMembers(_))
 }
 
 struct Driver<'a, P> {
@@ -121,8 +125,13 @@ impl<P: ServerBinary> Driver<'_, P> {
     /// Performs a step, and returns the next one together with the directory's contents.
     #[expect(clippy::disallowed_methods, reason = "a member that cannot join yet has nothing else to do")]
     fn perform(&mut self, (contents, step): (Contents, Step)) -> Result<(Contents, Step), P::Error> {
-        let config =
-            self.binary.config(if matches!(step, Step::Bootstrap(_)) { &Contents::Empty } else { &contents })?;
+        let config = match (&step, &contents) {
+            (Step::Bootstrap(_), _) => self.binary.config(&Contents::Empty)?,
+            (Step::ChangeRestoredMembers(metadata), Contents::Disk(identity, _)) => {
+                self.binary.config(&Contents::Disk(identity.clone(), Box::new(metadata.clone())))?
+            }
+            _ => self.binary.config(&contents)?,
+        };
         let ServerConfig { data, node, configuration, options, .. } = &config;
         let complete = |metadata: Metadata| metadata.of_cluster(configuration, options.addresses.clone());
         let result = match step {
@@ -155,23 +164,39 @@ impl<P: ServerBinary> Driver<'_, P> {
                 std::thread::sleep(JOIN_INTERVAL);
                 Ok(())
             }
+            Step::ChangeRestoredMembers(metadata) => install::change_restored_members::<P::Service>(&config, metadata)
+                .map(|()| {
+                    tracing::warn!(
+                        "the list of members has changed, so the restored cluster now begins with {} members. Each of \
+                         them needs the same list. Add any other member later, with an empty data directory",
+                        configuration.members().len()
+                    )
+                }),
+            Step::IgnoreMemberList(rejection) => {
+                tracing::warn!(
+                    "the changed list of members is ignored, because {rejection}. To begin with any other members, \
+                     restore the backup again"
+                );
+                Ok(())
+            }
             Step::TakeOver => force_new_cluster::<P>(&config),
             Step::IgnoreForce => {
                 tracing::warn!(
                     "--force-new-cluster is ignored, because the previous start had it too. Remove it. To take over \
-                     again, start once without it, and then with it"
+                     again, start once without it, and then with it. A cluster manager that passes the flag only when \
+                     it wants a takeover can set IOS_NODE_REPEAT_FORCE_NEW_CLUSTER=true"
                 );
                 Ok(())
             }
-            Step::Listen
-                if local_addresses(&config).is_some_and(|addresses| addresses.into_iter().all(is_undialed)) =>
-            {
-                self.startup.heard(Vec::new());
-                Ok(())
-            }
-            Step::Listen => bind_peers(&config)
-                .and_then(|sockets| HandshakeSession::exchange_handshakes(&config, sockets, None, [].into()))
-                .map(|callers| self.startup.heard(callers.into_handshakes())),
+            Step::Clone(metadata, addresses) => takeover::clone_cluster::<P::Service>(&config, metadata, addresses)
+                .map(|()| {
+                    tracing::warn!(
+                        "--force-new-cluster was given with another name and another peer URL, so this data directory \
+                         is now a clone: a separate cluster of one. It never contacts, joins or stops the original \
+                         cluster. Remove --force-new-cluster. Leases have new ids"
+                    )
+                }),
+            Step::Listen => wait_for_callers(&config).map(|callers| self.startup.heard(callers)),
             Step::Store(metadata) => Directory::open(data)
                 .and_then(|disk| disk.directory_handle().store_metadata(&metadata))
                 .map_err(Into::into),
@@ -180,6 +205,32 @@ impl<P: ServerBinary> Driver<'_, P> {
         result.map_err(|error| self.binary.failed(error))?;
         self.decide()
     }
+}
+
+/// Begins to exchange handshakes on the sockets for peers. `own` is the response to callers.
+fn listen_for_peers(
+    config: &ServerConfig,
+    sockets: Vec<BoundSocket>,
+    own: Option<Handshake>,
+) -> Result<HandshakeSession, ServerError> {
+    let certificates =
+        config.peer_tls.clone().map(|tls| Certificates::watch(tls, None)).transpose().map_err(ServerError::Tls)?;
+    let listener = listen(sockets, certificates.as_ref())?.expect("there is a port for peers");
+    HandshakeSession::new(config.node, &config.options, listener, own).map_err(system_error("listen for peers"))
+}
+
+/// Performs [`Step::Listen`], and returns the handshakes of the callers.
+fn wait_for_callers(config: &ServerConfig) -> Result<Vec<Handshake>, ServerError> {
+    let listening = config.listen_peers.iter().filter(|port| !port.is_unix).map(|port| &port.address);
+    let announced = config.peers.get(&config.node);
+    let addresses: Vec<&String> = listening.chain(announced).collect();
+    let is_local = announced.is_some() && addresses.iter().all(|address| is_loopback(address));
+    if is_local && addresses.iter().all(|address| is_undialed(address)) {
+        return Ok(Vec::new());
+    }
+    let mut session = listen_for_peers(config, bind_peers(config)?, None)?;
+    session.wait_for_callers(is_local).map_err(system_error("listen for peers"))?;
+    Ok(session.received().to_vec())
 }
 
 fn force_new_cluster<P: ServerBinary>(config: &ServerConfig) -> Result<(), ServerError> {
@@ -200,7 +251,7 @@ fn force_new_cluster<P: ServerBinary>(config: &ServerConfig) -> Result<(), Serve
             tracing::info!("--force-new-cluster: {rejection}")
         }
         Err(TakeoverError::Server(error)) => return Err(error),
-        Err(error) => tracing::error!("--force-new-cluster is refused, and this member starts as before: {error}"),
+        Err(error) => tracing::error!("--force-new-cluster is refused, and nothing was taken over: {error}"),
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! TCP connections between members.
 
 mod admission;
+pub(crate) mod handshake_session;
 pub(crate) mod joining;
 pub(crate) mod markers;
 mod peer_stream;

@@ -109,17 +109,24 @@ impl Flags {
                 self.error(TOKEN, format!("must be printable, and have at most {} bytes", Ancestry::TOKEN_BYTES_MAX))
             );
         }
+        let listed = self.explicit_value("initial-cluster").and(self.initial_cluster().ok());
+        let mut listed_members = BTreeMap::new();
+        for (id, peer) in listed.iter().flat_map(|(_, cluster)| &cluster.0) {
+            listed_members.insert(*id, self.addresses(peer, false)?);
+        }
         Ok(Intent {
             when_empty: self
                 .choice("initial-cluster-state", &[("new", WhenEmpty::Bootstrap), ("existing", WhenEmpty::Join)])?,
             is_first_start: false,
-            first_members: self
-                .explicit_value("initial-cluster")
-                .and(self.initial_cluster().ok())
-                .map(|(id, cluster)| format!("{id} {cluster}")),
+            first_members: listed.map(|(id, cluster)| format!("{id} {cluster}")),
+            listed_members,
+            own_addresses: self.addresses(&self.own_peer()?, true)?,
+            has_default_addresses: self.explicit_value("name").is_none()
+                && self.explicit_value(ADVERTISED_PEER_URLS_FLAG).is_none(),
             token: self.explicit_value(TOKEN).map(String::from),
             default_token: Some(self.text(TOKEN).to_owned()),
             forces_new_cluster: self.is_enabled("force-new-cluster"),
+            repeats_takeover: self.settings()?.repeat_force_new_cluster,
         })
     }
 }

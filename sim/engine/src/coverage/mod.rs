@@ -193,6 +193,18 @@ coverage_points! {
     TakeoverRefused = "takeover_refused",
     /// A member ignores `--force-new-cluster`, because its previous start had it too.
     ForceNewClusterIgnored = "force_ignored",
+    /// A takeover is rejected because members that are still starting will form a quorum.
+    TakeoverWaitsForStart = "takeover_waits_for_start",
+    /// A copy of a data directory becomes a separate cluster.
+    ClusterCloned = "cluster_cloned",
+    /// A member with a new address exits, because its `--force-new-cluster` has had no effect.
+    MovedMemberExits = "moved_member_exits",
+    /// A restored member obeys a shortened list of members.
+    RestoredMembersChanged = "restored_members_changed",
+    /// A cluster goes into quarantine because of another successor of the same cluster.
+    SuccessorsMeet = "successors_meet",
+    /// A cluster acknowledges a write after an operator has abandoned a takeover in its favor.
+    WriteAfterAbandonment = "write_after_abandonment",
     /// A new connection replaces an existing link between two members.
     LinkReplaced = "link_replaced",
     /// A state is restored from an archive: from a full backup and segments of later changes.

@@ -8,6 +8,9 @@ use std::fmt::Display;
 /// the other members.
 const LISTEN_MILLIS: u64 = 2500;
 
+/// How long a plan sometimes stays in its final state, so that the oracles see whether two clusters go on serving.
+const LINGER_MILLIS: u64 = 17_000;
+
 /// Writes the lines of a plan as text, in the syntax of scenario files.
 struct PlanWriter<'d> {
     rng: &'d mut Sampler,
@@ -23,13 +26,18 @@ pub(super) fn lifecycle_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     let size = *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]);
     let mut members = Vec::new();
     (0..size).for_each(|id| members.insert(rng.range(0, id) as usize, format!("n{id}")));
+    let is_slow = rng.one_in(5);
+    let roles = match size {
+        3.. if rng.one_in(4) => format!(" roles=n{}:{}", size - 1, rng.pick(&["reader", "tiebreaker", "preferred"])),
+        _ => String::new(),
+    };
     let text = format!(
         "lifecycle\nseed {seed}\ncluster nodes={} spares=1 clients=1 window=8 heartbeat=125ms scrub_pause=0s \
-         participant_read={}\nnetwork delay=1ms..{}ms\ndisk latency=100us..{}ms\n",
+         participant_read={}{roles}\nnetwork delay={}\ndisk latency=100us..{}ms\n",
         size + 1,
         rng.pick(&["off", "off", "on"]),
-        rng.log_uniform(2, 30),
-        rng.log_uniform(1, 10),
+        if is_slow { format!("30ms..{}ms", rng.range(40, 120)) } else { format!("1ms..{}ms", rng.log_uniform(2, 30)) },
+        rng.log_uniform(1, if is_slow { 100 } else { 10 }),
     );
     let mut writer = PlanWriter { rng, members, spare: format!("n{size}"), now: LISTEN_MILLIS, text };
     let disturbs_bootstrap = writer.rng.one_in(6);
@@ -38,7 +46,7 @@ pub(super) fn lifecycle_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     }
     for _ in u64::from(disturbs_bootstrap)..*writer.rng.pick(&[1, 1, 2]) {
         writer.advance_time(500, 2000);
-        match writer.rng.range(0, 9) {
+        match writer.rng.range(0, 14) {
             0 => writer.rebuild_one_by_one(),
             1 => writer.old_machine_returns(),
             2 => writer.roll_back(),
@@ -47,6 +55,11 @@ pub(super) fn lifecycle_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
             5 | 6 => writer.lose_site(),
             7 => writer.force_new_cluster_on_all(),
             8 => writer.restore_backup(),
+            9 => writer.force_copy(),
+            10 => writer.take_over_during_slow_start(),
+            11 => writer.take_over_on_learner(),
+            12 => writer.take_over_twice(),
+            13 => writer.abandon_takeover(),
             _ => writer.change_member(),
         }
     }
@@ -192,6 +205,108 @@ impl PlanWriter<'_> {
             self.advance_time(1000, 2000);
             self.for_each_machine(lost, "resume @", 300);
         }
+        self.sometimes_linger();
+    }
+
+    fn sometimes_linger(&mut self) {
+        if self.rng.coin() {
+            self.now += LINGER_MILLIS;
+        }
+    }
+
+    fn take_over(&mut self, machine: &str) {
+        let action = self.pick_text(&["takeover @", "start @ new force", "start @ new force repeat"]);
+        self.write_line(action.replace('@', machine));
+    }
+
+    /// A copy of a member is started on the spare machine with `--force-new-cluster`, as people do to make a test
+    /// system. The operator may forget to change the name.
+    fn force_copy(&mut self) {
+        let original = self.any_member();
+        let spare = self.spare.clone();
+        if self.rng.one_in(4) {
+            self.write_line(format!("start {original} new force"));
+            self.advance_time(LISTEN_MILLIS, 4000);
+        }
+        let downtime = self.rng.log_uniform(20, 8000);
+        let fault = self.pick_text(&["crash @", "crash @", "crash all"]).replace('@', &original);
+        let flags = self.pick_text(&["moved renamed force", "moved renamed force", "moved force"]);
+        self.write_line(format!("{fault} for={downtime}ms"));
+        self.write_line(format!("clone {original}"));
+        self.write_line(format!("start {spare} new {spare} token=3 {flags}"));
+        self.advance_time(4000, 9000);
+    }
+
+    /// One member falls behind. Then all machines lose power, and that member starts with `--force-new-cluster` while
+    /// the others are still reading their disks.
+    fn take_over_during_slow_start(&mut self) {
+        let members = self.members.clone();
+        let (stale, others) = members.split_first().expect("there is a member");
+        self.advance_time(2000, 4000);
+        self.write_line(format!("crash {stale}"));
+        self.advance_time(1500, 3000);
+        self.write_line("crash all power");
+        let opening = self.rng.range(1000, 7000);
+        self.for_each_machine(others, &format!("start @ new opening={opening}ms"), 200);
+        self.take_over(stale);
+        self.advance_time(LISTEN_MILLIS, 8000);
+    }
+
+    /// All voters are lost, and a learner takes over. Then the voters return.
+    fn take_over_on_learner(&mut self) {
+        let spare = self.spare.clone();
+        self.for_each_machine(std::slice::from_ref(&spare), "add-learner @;start @ existing", 0);
+        self.advance_time(2000, 7000);
+        self.write_line("crash all power");
+        self.write_line(format!("takeover {spare}"));
+        self.advance_time(LISTEN_MILLIS, 5000);
+        self.for_each_machine(&self.members.clone(), "restart @", 300);
+        self.sometimes_linger();
+    }
+
+    /// Two members take over while they cannot reach each other, and one of them may add a voter. Then they meet.
+    fn take_over_twice(&mut self) {
+        let [first, second, ..] = &self.members.clone()[..] else { return self.lose_site() };
+        self.advance_time(2000, 4000);
+        self.write_line("crash all");
+        self.write_line(format!("partition {second} | rest"));
+        self.take_over(first);
+        self.advance_time(LISTEN_MILLIS + 500, 4000);
+        if self.rng.coin() {
+            let spare = self.spare.clone();
+            self.for_each_machine(&[spare], &format!("wipe @;add @;start @ existing {first}"), 0);
+            self.advance_time(500, 3000);
+        }
+        self.take_over(second);
+        self.advance_time(LISTEN_MILLIS + 500, 4000);
+        self.write_line("heal");
+        if self.rng.one_in(3) {
+            self.advance_time(2000, 4000);
+            let resumed = if self.rng.coin() { first } else { second };
+            self.write_line(format!("resume {resumed}"));
+        }
+        self.sometimes_linger();
+    }
+
+    /// A takeover turns out to be a mistake. The operator resumes some of the old members, and may forget to stop the
+    /// survivor.
+    fn abandon_takeover(&mut self) {
+        let members = self.members.clone();
+        let (survivor, others) = members.split_first().expect("there is a member");
+        self.advance_time(0, 4000);
+        self.write_line("crash all");
+        self.take_over(survivor);
+        self.advance_time(4000, 5000);
+        self.for_each_machine(others, "restart @", 300);
+        self.advance_time(1000, 2000);
+        if !self.rng.one_in(3) {
+            self.write_line(format!("crash {survivor}"));
+        }
+        let resumed = if others.len() > 2 && self.rng.coin() { &others[1..] } else { others };
+        self.for_each_machine(resumed, "resume @", 1000);
+        self.advance_time(3000, 6000);
+        self.write_line(format!("restart {survivor}"));
+        self.sometimes_linger();
     }
 
     fn force_new_cluster_on_all(&mut self) {
@@ -208,11 +323,27 @@ impl PlanWriter<'_> {
         self.write_line(format!("backup {source}"));
         for _ in 0..self.rng.range(1, 2) {
             self.advance_time(1500, 2500);
-            match self.rng.one_in(3) {
-                true => self.write_line(format!("unpack {source}")),
-                false => self.for_each_machine(&self.members.clone(), "unpack @", 300),
+            match self.rng.range(0, 3) {
+                0 => self.write_line(format!("unpack {source}")),
+                1 => self.restore_without_one_machine(),
+                _ => self.for_each_machine(&self.members.clone(), "unpack @", 300),
             }
         }
+    }
+
+    /// The backup is restored while one machine is down. The operator then shortens the list of members, but may leave
+    /// out too many, or give only one member a token.
+    fn restore_without_one_machine(&mut self) {
+        let mut present = self.members.clone();
+        present.truncate((present.len() - 1).max(1));
+        self.write_line("crash all");
+        let token = self.pick_text(&["", " token=4"]);
+        self.for_each_machine(&present[..1], &format!("unpack @;start @ new{token}"), 300);
+        self.for_each_machine(&present[1..], "unpack @;start @ new", 300);
+        self.advance_time(500, 2000);
+        let list = if self.rng.one_in(4) { "@".to_owned() } else { present.join(" ") };
+        self.for_each_machine(&present, &format!("start @ new {list}"), 1000);
+        self.advance_time(1000, 3000);
     }
 
     /// A machine joins. Later, an initial member may lose its disk, and restart with flags that bootstrap a new

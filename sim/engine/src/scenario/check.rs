@@ -125,7 +125,6 @@ fn check_directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
 fn check_lifecycle(scenario: &Scenario) -> Result<(), String> {
     let Scenario { cluster, network, .. } = scenario;
     let is_plain = cluster.quorum == QuorumSpec::Majority
-        && cluster.roles.is_empty()
         && !(cluster.is_unsafe || cluster.restored || cluster.upgrades || scenario.has_calm_phase)
         && *network == Links { delay: network.delay, ..Links::default() }
         && (scenario.workload.clone(), scenario.order, scenario.processor.clone()) == Default::default()

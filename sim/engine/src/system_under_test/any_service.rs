@@ -175,6 +175,10 @@ impl Watchable for AnyService {
     fn start_restored(&mut self, first: u64) {
         delegate!(self, service => service.start_restored(first));
     }
+
+    fn requests_to_skip_to(&self, revision: Revision) -> Option<(iosdb_core::Caller, Vec<Vec<u8>>)> {
+        delegate!(self, service => service.requests_to_skip_to(revision))
+    }
 }
 
 impl Permissions for AnyService {

@@ -1,11 +1,12 @@
 //! The options of `ios recover`.
 
 use crate::{
+    backup::arguments::parse_cluster_id,
     exit::{CommandError, Exit},
     options::selection::select_members,
 };
 use clap::{Args, Subcommand};
-use iosdb_core::{Addresses, NodeId, NodeSet};
+use iosdb_core::{Addresses, ClusterId, NodeId, NodeSet};
 use std::{collections::BTreeMap, path::PathBuf};
 
 #[derive(Subcommand, Clone, Debug)]
@@ -28,6 +29,10 @@ pub enum Recover {
     Resume {
         /// Data directory of the member
         data: PathBuf,
+        /// Abandon the takeover that created this cluster, even if the member has never reached it. The member must be
+        /// stopped
+        #[arg(long, value_name = "CLUSTER", value_parser = parse_cluster_id)]
+        abandon: Option<ClusterId>,
     },
     /// Prevent a stopped member from ever voting again, so that a new cluster can start from its data
     ///

@@ -52,7 +52,7 @@ use std::{
 pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
     match command {
         Recover::Takeover { data, loss } => takeover::run(global, data, loss),
-        Recover::Resume { data } => takeover::resume(global, data),
+        Recover::Resume { data, abandon } => takeover::resume(global, data, *abandon),
         Recover::Seal { data } => seal(global, data),
         Recover::Show { data } if is_json(global) => {
             print_line(SurvivingDisks::read(global, data)?.to_json()).map(|()| Exit::Ok)

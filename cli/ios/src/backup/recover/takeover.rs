@@ -13,7 +13,7 @@ use crate::{
 use iosdb_admin::{members::member_names, package};
 use iosdb_config::shell_commands::{move_aside_command, program, quoted};
 use iosdb_core::{
-    Addresses, NodeId,
+    Addresses, ClusterId, NodeId,
     lifecycle::{Metadata, TakeoverRejection},
     message::Quarantine,
     recover::{RecoveryError, identity_in},
@@ -192,7 +192,7 @@ fn print_rejoin_commands(
     }
 }
 
-pub fn resume(global: &Global, data: &Path) -> Result<Exit, CommandError> {
+pub fn resume(global: &Global, data: &Path, abandoned: Option<ClusterId>) -> Result<Exit, CommandError> {
     if let Some(quarantine) =
         Directory::peek_identity(data).and_then(|identity| Quarantine::from_marker_incarnation(identity.incarnation))
     {
@@ -201,11 +201,53 @@ pub fn resume(global: &Global, data: &Path) -> Result<Exit, CommandError> {
             format!("this member cannot resume: {quarantine}. `ios doctor` prints the recovery procedure"),
         ));
     }
+    if let Some(cluster) = abandoned {
+        return abandon(global, data, cluster);
+    }
     let lifted_quarantine = Directory::resume(data).map_err(|error| CommandError::server(error.into()))?;
+    match lifted_quarantine {
+        Some(Quarantine::TakenOver(_)) => print_consequences_of_abandonment(),
+        Some(_) => {}
+        None => print_notice(
+            "no takeover was abandoned. To abandon one that this member has never reached, stop the member, and add \
+             --abandon with the id of the new cluster. `ios inspect` prints that id for the directory that took over",
+        ),
+    }
     print_line(match lifted_quarantine {
         _ if is_json(global) => json!({ "resumed": lifted_quarantine.is_some() }).to_string(),
         Some(quarantine) => format!("this member resumes, although {quarantine}"),
         None => "nothing to do: this member is not in quarantine".to_owned(),
     })
     .map(|()| Exit::Ok)
+}
+
+fn abandon(global: &Global, data: &Path, cluster: ClusterId) -> Result<Exit, CommandError> {
+    let mut directory = open_data_directory(data)?;
+    let bootstrap = identity_in(&mut directory).ok().and_then(|identity| identity.bootstrapped);
+    let own_cluster = bootstrap.map(|(own_cluster, _)| own_cluster).or(directory.metadata().cluster);
+    let problem = match own_cluster {
+        None => Some("this directory belongs to no cluster yet"),
+        Some(own_cluster) if own_cluster == cluster => Some("this directory belongs to that cluster"),
+        Some(_) => None,
+    };
+    if let Some(problem) = problem {
+        let message = format!("nothing was abandoned, because {problem}. Run this for the members that you keep");
+        return Err(CommandError::new(Exit::NotDone, message));
+    }
+    directory.abandon(cluster).map_err(|error| CommandError::server(error.into()))?;
+    print_consequences_of_abandonment();
+    let text = format!("this member ignores the cluster {cluster} from its next start");
+    print_line(if is_json(global) { json!({ "resumed": true }).to_string() } else { text }).map(|()| Exit::Ok)
+}
+
+fn print_consequences_of_abandonment() {
+    print_notice(
+        "the other cluster is abandoned with its writes, as soon as this member is part of a quorum. This cluster then \
+         raises its revision above those of the other one, so that fencing tokens keep growing. That needs members \
+         that are newer than 1.0.0-rc.3. Restart the clients: earlier revisions can no longer be read or watched",
+    );
+    print_notice(
+        "stop the members of the other cluster now, and give them new disks. If that cluster was resumed too, neither \
+         cluster yields, and both accept writes",
+    );
 }

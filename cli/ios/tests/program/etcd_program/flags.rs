@@ -160,7 +160,7 @@ fn without_a_peer_ca_a_dialed_member_needs_a_certificate_that_the_system_trusts(
 #[test]
 fn allowed_hostnames_keep_other_peers_and_clients_out() {
     let hosts = Hosts::new();
-    let [first, second, _] = hosts.hosts.map(|host| host.to_string());
+    let [first, second, ..] = hosts.hosts.map(|host| host.to_string());
     hosts.issue(&[("m0", &[&first, "a.example"], &[]), ("m1", &[&second, "b.example"], &[])]);
     let members = hosts.start_pair("--peer-cert-allowed-hostname a.example");
     hosts.await_rejection(0, "allowed hosts");
@@ -177,7 +177,7 @@ fn allowed_hostnames_keep_other_peers_and_clients_out() {
 #[test]
 fn peer_client_certificate_is_used_and_its_host_is_verified_unless_that_is_disabled() {
     let hosts = Hosts::new();
-    let [first, second, _] = hosts.hosts.map(|host| host.to_string());
+    let [first, second, ..] = hosts.hosts.map(|host| host.to_string());
     hosts.issue(&[
         ("m0", &[&first], &[ServerAuth]),
         ("m1", &[&second], &[ServerAuth]),

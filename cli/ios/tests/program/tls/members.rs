@@ -120,7 +120,9 @@ fn shared_ca_for_peers_and_clients_requires_peer_names() {
     cluster.edit_config(|text| text + "peer_names = ['m0', 'm1']\n");
     cluster.start_member(0);
     let is_served = |files| try_protocol(&cluster, cluster.peer_address(0), &peer_protocol(1), Some(files)).is_some();
-    assert!(is_served("m1") && !is_served("client"));
+    // While the member is still starting, it closes the connections of all peers.
+    eventually("the member serves its peer", || is_served("m1"));
+    assert!(!is_served("client"));
 }
 
 #[test]

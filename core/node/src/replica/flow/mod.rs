@@ -16,22 +16,27 @@ use super::{
     Replica, leader::Leader, member::Member, membership::learners::has_lagging_learner, step_context::StepContext,
 };
 use crate::{
-    batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
-    ids::{ConnectionId, Epoch, Index},
+    batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, Timestamp},
+    caller::Caller,
+    ids::{ConnectionId, Epoch, Index, Sequence, SessionId},
     interface::NodeEvent,
     message::Rejection,
-    service::Lifetimes,
+    service::{Lifetimes, origin::Origin},
     time::{
-        Expiries, Time,
+        Expiries, Nanos, Time,
         unix_time::{ClusterTime, UnixTime},
     },
 };
 use admission::{ExecutionTime, Request, reject};
-use alloc::collections::vec_deque;
+use alloc::{collections::vec_deque, vec::Vec};
 use expiry_guard::ExpiryGuard;
 use log_clock::LogClock;
 use request_queue::{BatchInputs, HasExecuted};
 use waiter::Waiter;
+
+/// How long a leader waits before it repeats a raise of the revision that has had no effect, for example because the
+/// table of sessions was full. The wait is longer than a slow commit, so that watches are rarely interrupted twice.
+const REVISION_RAISE_RETRY: Nanos = Nanos::secs(3);
 
 /// The kind of the next proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,11 +47,39 @@ pub(crate) enum NextProposal {
     Capacities,
     /// A change of the configuration.
     Change,
+    /// The batch that raises the revision after a takeover was abandoned.
+    RevisionRaise,
     /// A batch of client commands from the front of the queue.
     Queued,
     /// An empty batch. It advances log time, fills an index needed to repair an incomplete log, or fills one of the
     /// last indexes of an epoch.
     Tick,
+}
+
+/// The requests with which a leader raises the revision after a takeover was abandoned.
+#[derive(Clone, Debug)]
+pub(crate) struct RevisionRaise {
+    /// Determines the id of a session from its index in the log.
+    pub origin: Origin,
+    pub caller: Caller,
+    pub requests: Vec<Vec<u8>>,
+}
+
+impl RevisionRaise {
+    /// The batch for `index`. It opens a session, sends the requests in that session, and closes it.
+    fn batch(&self, index: Index, timestamp: Timestamp) -> Batch {
+        let session = SessionId { index: self.origin.session_index(index), position: 0 };
+        let caller = self.caller.borrowed();
+        let mut builder = BatchBuilder::default();
+        builder.push_with_caller(caller, &Command::Register);
+        for (number, request) in (1..).zip(&self.requests) {
+            let payload = request.clone().into();
+            let command = Command::Request { session, sequence: Sequence(number), acked: Sequence(0), payload };
+            builder.push_with_caller(caller, &command);
+        }
+        builder.push_with_caller(caller, &Command::Close { session });
+        builder.finish(timestamp)
+    }
 }
 
 impl Replica {
@@ -129,6 +162,12 @@ impl Replica {
             Some(NextProposal::Capacities)
         } else if leader.pending_change.is_some() {
             Some(NextProposal::Change)
+        } else if self.revision_raise.is_some() {
+            if now >= leader.next_revision_raise_at {
+                Some(NextProposal::RevisionRaise)
+            } else {
+                tick_due().then_some(NextProposal::Tick)
+            }
         } else if self.batch_ready_at(now).is_some_and(|ready_at| ready_at <= now) {
             Some(NextProposal::Queued)
         } else if !tick_due() {
@@ -166,7 +205,9 @@ impl Replica {
         if !self.member.paxos.has_recovered() || !window_has_capacity(&self.member, leader) {
             return None;
         }
-        Time::earlier(self.next_tick_at(leader, expiries), self.batch_ready_at(now))
+        let batch_at =
+            if self.revision_raise.is_some() { Some(leader.next_revision_raise_at) } else { self.batch_ready_at(now) };
+        Time::earlier(self.next_tick_at(leader, expiries), batch_at)
     }
 
     /// Proposes everything that is ready, as far as the window allows.
@@ -194,6 +235,11 @@ impl Replica {
                     (Batch::capacities(leader.timestamp(context.now), &leader.capacities), None)
                 }
                 NextProposal::Change => (leader.pending_change.take().expect("checked by `next_proposal`"), None),
+                NextProposal::RevisionRaise => {
+                    leader.next_revision_raise_at = context.now + REVISION_RAISE_RETRY;
+                    let raise = self.revision_raise.as_ref().expect("checked by `next_proposal`");
+                    (raise.batch(index, leader.timestamp(context.now)), None)
+                }
                 NextProposal::Queued => {
                     let timestamp = leader.timestamp(context.now);
                     let inputs = BatchInputs { index, timestamp, has_executed, execution_time, has_lagging_learner };

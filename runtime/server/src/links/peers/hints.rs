@@ -8,7 +8,7 @@
 //! other at the same time.
 
 use super::{LinkState, Peers};
-use iosdb_core::{NodeId, Time, message::ClusterQueryMessage};
+use iosdb_core::{NodeId, Time, lifecycle::DialTarget, message::ClusterQueryMessage};
 use iosdb_net::{enqueue_once, names::Address};
 use mio::Registry;
 use std::{
@@ -43,26 +43,28 @@ impl Peers {
     /// Tries the hints that have arrived, and sends this member's own if they are due.
     pub(super) fn exchange_hints(&mut self, now: Time, registry: &Registry) {
         while let Some((peer, ip)) = self.hints.received.pop_first() {
-            let Some((name, port)) = self.name_of(peer) else { continue };
+            let target = DialTarget::Member(peer);
+            let Some((name, port)) = self.name_of(target) else { continue };
             let name = name.to_owned();
             let address = SocketAddr::new(ip, port);
             let attempts = self.sockets.iter_mut().filter_map(|(_, socket)| {
-                matches!(socket.state, LinkState::Dialing { peer: to, .. } if to == peer).then_some(socket.remote)
+                matches!(socket.state, LinkState::Dialing { target: to, .. } if to == target).then_some(socket.remote)
             });
             let attempts: Vec<SocketAddr> = attempts.collect();
             if attempts.len() < ATTEMPTS_MAX && !attempts.contains(&address) {
-                self.connect_to(now, peer, &name, address, registry);
+                self.connect_to(now, target, &name, address, registry);
             }
         }
-        if std::mem::take(&mut self.hints.is_sending_due) && self.dials.keys().any(|peer| self.name_of(*peer).is_some())
+        if std::mem::take(&mut self.hints.is_sending_due)
+            && self.dials.keys().any(|target| self.name_of(*target).is_some())
         {
             self.send_hints();
         }
     }
 
     /// The `host:port` of a peer and its port, if the host is a DNS name.
-    fn name_of(&self, peer: NodeId) -> Option<(&str, u16)> {
-        let Address::Named(name) = &self.dials.get(&peer)?.addresses[0] else { return None };
+    fn name_of(&self, target: DialTarget) -> Option<(&str, u16)> {
+        let Address::Named(name) = &self.dials.get(&target)?.addresses[0] else { return None };
         Some((name, name.rsplit_once(':')?.1.parse().ok()?))
     }
 

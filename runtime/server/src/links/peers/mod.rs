@@ -5,9 +5,8 @@
 //! listening side   Unidentified --handshakes, Hello--> Up --lost--> wait for the peer to connect again
 //! ```
 //!
-//! The member with the higher id connects first. After a second without a link, the other member dials too. This helps
-//! if the member with the higher id has an outdated address for its peer, or does not know that peer yet. A new
-//! connection from a member that already has a link stays unidentified until the core decides which of the two to keep.
+//! The core's [`Dialer`] decides when to dial. A new connection from a member that already has a link stays
+//! unidentified until the core decides which of the two to keep.
 //! The core checks the content of messages, and whether the sender belongs to the cluster. This module checks that
 //! every Hello on a connection names the same sender. With TLS, a link is up only after the TLS handshake, and only
 //! while the peer's certificate is valid and [admitted](super::admission).
@@ -21,6 +20,8 @@ mod handshakes;
 mod hints;
 
 pub(crate) use handshakes::{HandshakePolicy, Handshakes};
+
+use handshakes::HandshakeKind;
 
 use super::{
     admission::Admission,
@@ -37,8 +38,8 @@ use bytes::Bytes;
 use iosdb_core::{
     Addresses, Input, Membership, Nanos, NodeId, NodeSet, Options, Reservation, Start, Time,
     fair::{FairQueue, Tenant},
-    lifecycle::Route,
-    message::{ClusterQueryMessage, Hello, PeerMessage},
+    lifecycle::{DialTarget, Dialer, ExistingLink, Route},
+    message::{ClusterQueryMessage, Handshake, Hello, PeerMessage},
     wire::{Encoder, FrameError, Kind},
 };
 use iosdb_net::{
@@ -77,9 +78,6 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the TCP handshake, which bounds the supported round-trip time. With a longer timeout, the end of a
 /// partition would be noticed late, because the kernel backs off between its retries.
 const CONNECT_TIMEOUT: Nanos = Nanos::secs(3);
-/// The initial backoff between connection attempts. It doubles up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Nanos = Nanos::millis(20);
-const BACKOFF_MAX: Nanos = Nanos::millis(1000);
 /// Number of TLS failures that are logged before the log is rate-limited. One would not be enough, because the failures
 /// might come from different peers.
 const REJECTION_LOG_BURST: u32 = 10;
@@ -107,9 +105,11 @@ pub(crate) struct Peers {
     next_deadline: Time,
     /// For each peer, the number of the connection that carries its messages.
     links: BTreeMap<NodeId, u64>,
-    dials: BTreeMap<NodeId, Dial>,
+    dialer: Dialer,
+    /// The addresses of each target of `dialer`.
+    dials: BTreeMap<DialTarget, Dial>,
     pub(crate) detours: BTreeMap<SocketAddr, SocketAddr>,
-    resolver: Resolver<NodeId>,
+    resolver: Resolver<DialTarget>,
     hints: hints::AddressHints,
     /// Connections of [new members](super::joining) that have requested the membership.
     membership_requests: BTreeSet<u64>,
@@ -138,6 +138,8 @@ struct Socket {
     dialed: Option<String>,
     /// `None` until the other end has sent its handshake. After that, whether it may have a link.
     is_admitted: Option<bool>,
+    /// Whether the other end has dialed, and has sent its second handshake.
+    has_follow_up: bool,
     /// The latest Hello from the other end.
     hello: Option<Box<Hello>>,
     /// Whether the connection is listed in `Peers::record_readiness` or `Peers::ready_unidentified`.
@@ -148,7 +150,7 @@ struct Socket {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LinkState {
-    Dialing { peer: NodeId, deadline: Time, stage: DialStage },
+    Dialing { target: DialTarget, deadline: Time, stage: DialStage },
     Unidentified { deadline: Time },
     Up { peer: NodeId },
 }
@@ -160,7 +162,7 @@ enum DialStage {
     ExchangingHandshakes,
 }
 
-/// State of the connection attempts to one peer.
+/// Where to dial one target.
 struct Dial {
     /// Connection attempts use these addresses round-robin. The list is never empty.
     addresses: Vec<Address>,
@@ -168,11 +170,17 @@ struct Dial {
     /// Target of the last attempt, once its name was resolved.
     last_address: Option<SocketAddr>,
     attempts: usize,
-    /// Until this time, a dialed connection only exchanges handshakes and does not become a link.
-    links_from: Time,
-    backoff: Nanos,
-    /// Time of the next attempt; `None` while a connection exists or an attempt is under way.
-    next_at: Option<Time>,
+}
+
+impl Dial {
+    fn to<'a>(addresses: impl Iterator<Item = &'a String> + Clone) -> Self {
+        Self {
+            _markers: addresses.clone().filter_map(|text| DialMarker::set(text)).collect(),
+            addresses: addresses.map(|text| Address::from(text.as_str())).collect(),
+            last_address: None,
+            attempts: 0,
+        }
+    }
 }
 
 impl Peers {
@@ -202,6 +210,7 @@ impl Peers {
             unsent: Vec::new(),
             next_deadline: Time::ZERO,
             links: BTreeMap::new(),
+            dialer: Dialer::new(own_id),
             dials: BTreeMap::new(),
             detours: BTreeMap::new(),
             resolver: Resolver::new(waker.clone()),
@@ -259,7 +268,7 @@ impl Peers {
         let other_members: NodeSet = members.keys().copied().filter(|peer| *peer != self.own_id).collect();
         let other_configured_peers: NodeSet =
             self.configured_addresses.keys().copied().filter(|peer| !is_voter && *peer != self.own_id).collect();
-        let mut old_dials = std::mem::take(&mut self.dials);
+        let old_dials = std::mem::take(&mut self.dials);
         self.reachability.retain(other_members);
         for peer in other_members.union(other_configured_peers).iter() {
             // Skip a configured address that `members` lists too. It is either a duplicate, or now belongs to another
@@ -276,43 +285,21 @@ impl Peers {
                     address_texts.first().filter(|_| peer < self.own_id).map(|text| (*text).clone()),
                 );
             }
-            let is_up = self.links.contains_key(&peer);
-            if is_up {
+            if self.links.contains_key(&peer) {
                 self.reachability.record_hello(now, peer);
             }
-            let _markers = address_texts.iter().filter_map(|text| DialMarker::set(text)).collect();
-            let addresses: Vec<Address> = address_texts.into_iter().map(|text| Address::from(text.as_str())).collect();
-            if !addresses.is_empty() {
-                // Even the member with the lower id dials at once, so that it learns of a takeover before the first
-                // election.
-                let links_from = if peer < self.own_id { Time::ZERO } else { now + BACKOFF_MAX };
-                let (last_address, next_at, links_from) =
-                    old_dials.remove(&peer).map_or((None, Some(Time::ZERO), links_from), |old_dial| {
-                        (old_dial.last_address, old_dial.next_at, old_dial.links_from.min(links_from))
-                    });
-                let next_at = next_at.filter(|_| !is_up);
-                self.dials.insert(
-                    peer,
-                    Dial { addresses, _markers, last_address, attempts: 0, links_from, backoff: BACKOFF_MIN, next_at },
-                );
+            if !address_texts.is_empty() && !self.handshakes.is_isolated {
+                let target = DialTarget::Member(peer);
+                let last_address = old_dials.get(&target).and_then(|old_dial| old_dial.last_address);
+                self.dials.insert(target, Dial { last_address, ..Dial::to(address_texts.into_iter()) });
             }
         }
-        for (peer, address) in self.handshakes.probes.iter().filter(|(peer, _)| **peer != self.own_id) {
-            let addresses = vec![Address::from(address.as_str())];
-            let next_at = Some(now);
-            let probe = Dial {
-                addresses,
-                _markers: DialMarker::set(address).into_iter().collect(),
-                last_address: None,
-                attempts: 0,
-                links_from: Time::NEVER,
-                backoff: BACKOFF_MAX,
-                next_at,
-            };
-            self.dials.entry(*peer).or_insert(probe);
-        }
-        if self.handshakes.is_isolated {
-            self.dials.clear();
+        let dialed_members = self.dials.keys().filter_map(|target| target.member()).collect();
+        self.dialer.set_targets(now, dialed_members, &self.handshakes.probes, self.links.keys().copied().collect());
+        for target in self.dialer.targets() {
+            if let Some(peer) = self.dialer.probe(target) {
+                self.dials.insert(target, Dial::to([&peer.address].into_iter()));
+            }
         }
         if !is_voter || self.handshakes.is_isolated {
             // A learner logs no member as unreachable, because it cannot tell which members still exist.
@@ -356,6 +343,11 @@ impl Peers {
     /// The listening socket, to register it with a poll.
     pub(crate) fn listener(&mut self) -> &mut Listener {
         &mut self.listener
+    }
+
+    /// Closes all connections, and returns the listening socket.
+    pub(crate) fn into_listener(self) -> Listener {
+        self.listener
     }
 
     /// Records that the poll reported waiting connections.
@@ -433,7 +425,7 @@ impl Peers {
 
     /// Marks connections whose deadline has passed as ready, and computes the next deadline.
     fn update_deadline(&mut self, now: Time) {
-        let deadlines = [self.listener.deadline(), self.reachability.deadline()];
+        let deadlines = [self.listener.deadline(), self.reachability.deadline(), self.dialer.deadline()];
         self.next_deadline = deadlines.into_iter().flatten().min().unwrap_or(Time::NEVER);
         for (number, socket) in self.sockets.iter_mut() {
             match socket.state {
@@ -445,9 +437,6 @@ impl Peers {
                 }
                 LinkState::Up { .. } => {}
             }
-        }
-        for next_at in self.dials.values().filter_map(|dial| dial.next_at) {
-            self.next_deadline = self.next_deadline.min(next_at);
         }
     }
 
@@ -538,6 +527,7 @@ impl Peers {
             state,
             dialed,
             is_admitted: None,
+            has_follow_up: false,
             hello: None,
             is_ready: false,
             has_unsent: false,
@@ -547,51 +537,51 @@ impl Peers {
 
     /// Starts the connection attempts that are due, or a DNS lookup if the address is a host name.
     fn dial(&mut self, now: Time, registry: &Registry) {
-        let is_due = |dial: &Dial| dial.next_at.is_some_and(|next_at| next_at <= now);
-        let due: Vec<NodeId> = self.dials.iter().filter(|(_, dial)| is_due(dial)).map(|(peer, _)| *peer).collect();
-        for peer in due {
-            let dial = self.dials.get_mut(&peer).expect("a due peer has a dial entry");
-            dial.next_at = None;
+        for target in self.dialer.take_due(now) {
+            let dial = self.dials.get_mut(&target).expect("each target has addresses");
             dial.last_address = None;
             dial.attempts = dial.attempts.wrapping_add(1);
             match &dial.addresses[dial.attempts.wrapping_sub(1) % dial.addresses.len()] {
                 Address::Fixed(address) => {
                     let address = *address;
-                    self.connect(now, peer, &[address], registry);
+                    self.connect(now, target, &[address], registry);
                 }
-                Address::Named(name) => self.resolver.start(peer, name),
+                Address::Named(name) => self.resolver.start(target, name),
             }
         }
     }
 
-    /// Connects to the peers whose names were resolved.
+    /// Connects to the targets whose names were resolved.
     fn dial_resolved(&mut self, now: Time, registry: &Registry) {
-        while let Some(Lookup { name, requesters: peers, addresses: found }) = self.resolver.next_result() {
-            match found {
-                Ok(addresses) => peers.into_iter().for_each(|peer| self.connect(now, peer, &addresses, registry)),
-                Err(error) => {
-                    let reason = format!("cannot resolve the name {name}: {error}");
-                    peers.into_iter().for_each(|peer| self.record_dial_failure(now, peer, &reason));
+        while let Some(Lookup { name, requesters: targets, addresses: found }) = self.resolver.next_result() {
+            for target in targets {
+                match &found {
+                    Ok(addresses) => self.connect(now, target, addresses, registry),
+                    Err(error) => {
+                        self.record_dial_failure(now, target, &format!("cannot resolve the name {name}: {error}"))
+                    }
                 }
             }
         }
     }
 
-    fn connect(&mut self, now: Time, peer: NodeId, addresses: &[SocketAddr], registry: &Registry) {
+    fn connect(&mut self, now: Time, target: DialTarget, addresses: &[SocketAddr], registry: &Registry) {
         // The member may have been removed while its name was being resolved.
-        let Some(dial) = self.dials.get_mut(&peer) else { return };
+        let Some(dial) = self.dials.get_mut(&target) else { return };
         // If a name has several addresses, attempts use them round-robin.
         let address = addresses[dial.attempts.saturating_sub(1) / dial.addresses.len() % addresses.len()];
         let name = dial.addresses[dial.attempts.saturating_sub(1) % dial.addresses.len()].to_string();
-        self.connect_to(now, peer, &name, address, registry);
+        self.connect_to(now, target, &name, address, registry);
     }
 
-    fn connect_to(&mut self, now: Time, peer: NodeId, name: &str, address: SocketAddr, registry: &Registry) {
-        self.dials.entry(peer).and_modify(|dial| dial.last_address = Some(address));
-        let certificates = self
-            .listener
-            .certificates()
-            .filter(|certificates| certificates.dials_with_tls(name, self.https_peers.contains(peer)));
+    fn connect_to(&mut self, now: Time, target: DialTarget, name: &str, address: SocketAddr, registry: &Registry) {
+        self.dials.entry(target).and_modify(|dial| dial.last_address = Some(address));
+        let is_https = match target {
+            DialTarget::Member(peer) => self.https_peers.contains(peer),
+            DialTarget::Probe(_) => self.dialer.probe(target).is_some_and(|peer| peer.is_https == Some(true)),
+        };
+        let certificates =
+            self.listener.certificates().filter(|certificates| certificates.dials_with_tls(name, is_https));
         let first_hop = *self.detours.get(&address).unwrap_or(&address);
         let pipe = TcpStream::connect(first_hop).map(Pipe::new).and_then(|pipe| match certificates {
             Some(certificates) => Ok(pipe.with_tls(certificates.session_to(name)?)),
@@ -599,38 +589,37 @@ impl Peers {
         });
         let deadline = now + CONNECT_TIMEOUT;
         self.next_deadline = self.next_deadline.min(deadline);
-        let state = LinkState::Dialing { peer, deadline, stage: DialStage::Connecting };
+        let state = LinkState::Dialing { target, deadline, stage: DialStage::Connecting };
         if let Err(error) =
             pipe.and_then(|pipe| self.register_socket(pipe, address, state, Some(name.to_owned()), registry))
         {
-            self.record_dial_failure(now, peer, &error.to_string());
+            self.record_dial_failure(now, target, &error.to_string());
         }
+    }
+
+    fn has_link_for(&self, target: DialTarget) -> bool {
+        target.member().is_some_and(|peer| self.links.contains_key(&peer))
     }
 
     /// Records a failed attempt and schedules the next.
-    fn record_dial_failure(&mut self, now: Time, peer: NodeId, reason: &str) {
-        self.handshakes.attempted_peers.insert(peer);
-        if self.links.contains_key(&peer) {
+    fn record_dial_failure(&mut self, now: Time, target: DialTarget, reason: &str) {
+        if self.has_link_for(target) {
             // The peer has connected meanwhile.
             return;
         }
-        let last_address = self.dials.get(&peer).and_then(|dial| dial.last_address);
-        let reason = last_address.map_or_else(|| reason.to_owned(), |address| format!("{address}: {reason}"));
-        tracing::debug!(%peer, why = reason, "failed to connect");
-        self.traffic.peer_metrics(peer).failures.inc();
-        self.reachability.record_failure(now, peer, &reason);
-        self.schedule_redial(now, peer);
+        if let DialTarget::Member(peer) = target {
+            let last_address = self.dials.get(&target).and_then(|dial| dial.last_address);
+            let reason = last_address.map_or_else(|| reason.to_owned(), |address| format!("{address}: {reason}"));
+            tracing::debug!(%peer, why = reason, "failed to connect");
+            self.traffic.peer_metrics(peer).failures.inc();
+            self.reachability.record_failure(now, peer, &reason);
+        }
+        self.schedule_redial(now, target);
     }
 
-    fn schedule_redial(&mut self, now: Time, peer: NodeId) {
-        if let Some(dial) = self.dials.get_mut(&peer) {
-            let redial_at = now + if peer < self.own_id { dial.backoff } else { BACKOFF_MAX };
-            // Keep an earlier time that is already planned, so that a failed attempt with a hint does not postpone the
-            // next DNS lookup.
-            dial.next_at = Some(dial.next_at.map_or(redial_at, |planned| planned.min(redial_at)));
-            dial.backoff = dial.backoff.times(2).min(BACKOFF_MAX);
-            self.next_deadline = self.next_deadline.min(redial_at);
-        }
+    fn schedule_redial(&mut self, now: Time, target: DialTarget) {
+        self.dialer.record_disconnection(now, target);
+        self.next_deadline = self.next_deadline.min(self.dialer.deadline().unwrap_or(Time::NEVER));
     }
 
     /// Finishes connecting if necessary, checks the deadline, and reads from one connection.
@@ -638,14 +627,14 @@ impl Peers {
         let Some(socket) = self.sockets.get_mut(number) else { return };
         socket.is_ready = false;
         match socket.state {
-            LinkState::Dialing { peer, .. } if self.links.contains_key(&peer) => {
+            LinkState::Dialing { target: DialTarget::Member(peer), .. } if self.links.contains_key(&peer) => {
                 return self.close(now, number, "the peer has connected meanwhile", inputs);
             }
-            LinkState::Dialing { peer, deadline, stage } => match socket.stream.pipe.finish_connect() {
+            LinkState::Dialing { target, deadline, stage } => match socket.stream.pipe.finish_connect() {
                 Ok(true) if stage == DialStage::Connecting || now < deadline => {
                     if stage == DialStage::Connecting {
                         socket.state =
-                            LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: DialStage::Handshaking };
+                            LinkState::Dialing { target, deadline: now + HELLO_TIMEOUT, stage: DialStage::Handshaking };
                     }
                     // Schedule a flush to send the next handshake message.
                     enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
@@ -657,8 +646,7 @@ impl Peers {
                 Ok(false) if now < deadline => return,
                 Ok(false) => {
                     self.close(now, number, "no answer", inputs);
-                    // Retry at once, because the timeout has already served as the backoff.
-                    self.dials.entry(peer).and_modify(|dial| dial.next_at = Some(now));
+                    self.dialer.record_timeout(deadline - CONNECT_TIMEOUT, target);
                     return self.next_deadline = now;
                 }
                 Err(error) => return self.close(now, number, &error.to_string(), inputs),
@@ -731,10 +719,10 @@ impl Peers {
     /// Records a TLS failure if a dialed peer may have closed the connection only because one side uses TLS and the
     /// other does not, which happens while a cluster migrates to TLS. A takeover then treats that peer as running.
     fn record_scheme_mismatch(&mut self, number: u64) {
-        if let Some(Socket { state: LinkState::Dialing { peer, .. }, dialed: Some(address), stream, .. }) =
+        if let Some(Socket { state: LinkState::Dialing { target, .. }, dialed: Some(address), stream, .. }) =
             self.sockets.get_mut(number)
-            && self.options.addresses.get(peer).is_some_and(|addresses| !addresses.peer_urls.is_empty())
-            && self.https_peers.contains(*peer) != stream.pipe.tls().is_some()
+            && let Some(is_https) = self.dialer.probe(*target).and_then(|peer| peer.is_https)
+            && is_https != stream.pipe.tls().is_some()
         {
             let describe_failure = || format!("{address}: only one of its URL and this member's asks for TLS");
             self.handshakes.tls_failure.get_or_insert_with(describe_failure);
@@ -759,12 +747,16 @@ impl Peers {
         }
         let state = socket.state;
         let has_hello = socket.hello.is_some();
-        if let Some(ClusterQueryMessage::Handshake(other)) = event.as_cluster_query()
-            && socket.is_admitted.is_none()
-            && !has_hello
-        {
-            socket.is_admitted = Some(false);
-            self.handshakes.received.push((number, other.clone()));
+        if !has_hello && let Some(other) = event.as_cluster_query().and_then(Handshake::from_message) {
+            let is_accepted = matches!(state, LinkState::Unidentified { .. });
+            let kind = match socket.is_admitted {
+                None => HandshakeKind::First,
+                Some(true) if is_accepted && !socket.has_follow_up => HandshakeKind::FollowUp,
+                Some(_) => return Err("it repeats its handshake".to_owned()),
+            };
+            socket.is_admitted.get_or_insert(false);
+            socket.has_follow_up = kind == HandshakeKind::FollowUp;
+            self.handshakes.received.push((number, kind, other));
             return Ok(());
         }
         if self.handshakes.is_isolated || socket.is_admitted == Some(false) {
@@ -784,11 +776,15 @@ impl Peers {
             }
             (_, Some(node)) if node != self.own_id => {
                 self.check_certificate(now, number, node)?;
-                if let LinkEvent::Message(PeerMessage::Hello(hello)) = &event
-                    && let Route::Hold(input) = Route::of(hello, self.links.contains_key(&node))
-                {
-                    inputs.push_back(input);
-                    return Ok(());
+                if let LinkEvent::Message(PeerMessage::Hello(hello)) = &event {
+                    match Route::of(self.own_id, hello, self.existing_link(node)) {
+                        Route::Link => {}
+                        Route::Hold(input) => {
+                            inputs.push_back(input);
+                            return Ok(());
+                        }
+                        Route::Ignore => return Ok(()),
+                    }
                 }
                 self.link_up(now, number, node, inputs);
                 node
@@ -809,14 +805,17 @@ impl Peers {
         if let LinkEvent::Message(PeerMessage::HeartbeatAck { view, number, .. }) = &event {
             self.traffic.record_heartbeat_ack(now, from, *view, *number);
         }
-        if let Some(dial) = self.dials.get_mut(&from) {
-            dial.backoff = BACKOFF_MIN;
-        }
+        self.dialer.record_message(from);
         inputs.push_back(match event {
             LinkEvent::Message(message) => Input::Peer { from, message },
             LinkEvent::Transferring => Input::Transferring { peer: from },
         });
         Ok(())
+    }
+
+    fn existing_link(&self, peer: NodeId) -> Option<ExistingLink> {
+        let socket = self.sockets.get(*self.links.get(&peer)?)?;
+        Some(if socket.hello.is_some() { ExistingLink::Confirmed } else { ExistingLink::Unconfirmed })
     }
 
     pub(crate) fn needs_membership(&self) -> bool {
@@ -883,7 +882,7 @@ impl Peers {
     /// Whether a link to `peer` would stay within [`NON_MEMBERS_MAX`]. Every peer that this member dials counts as a
     /// member.
     fn has_capacity_for(&self, peer: NodeId) -> bool {
-        let is_non_member = |peer: &NodeId| !self.dials.contains_key(peer);
+        let is_non_member = |peer: &NodeId| !self.dials.contains_key(&DialTarget::Member(*peer));
         !is_non_member(&peer)
             || self.links.keys().filter(|up| **up != peer && is_non_member(up)).count() < NON_MEMBERS_MAX
     }
@@ -901,9 +900,7 @@ impl Peers {
         }
         socket.state = LinkState::Up { peer };
         self.links.insert(peer, number);
-        if let Some(dial) = self.dials.get_mut(&peer) {
-            dial.next_at = None;
-        }
+        self.dialer.record_link(peer);
         tracing::debug!(%peer, "link up");
         inputs.push_back(Input::Link { peer, up: true });
     }
@@ -911,7 +908,7 @@ impl Peers {
     fn close(&mut self, now: Time, number: u64, reason: &str, inputs: &mut VecDeque<Input>) {
         let socket = self.sockets.remove(number).expect("a socket is closed only once");
         match socket.state {
-            LinkState::Dialing { peer, .. } => self.record_dial_failure(now, peer, reason),
+            LinkState::Dialing { target, .. } => self.record_dial_failure(now, target, reason),
             LinkState::Unidentified { .. } if socket.is_admitted.is_some() => {}
             LinkState::Unidentified { .. } => {
                 if let Some(suppressed) = self.unidentified_close_log.record(now) {
@@ -923,7 +920,7 @@ impl Peers {
                 self.reachability.record_failure(now, peer, reason);
                 self.links.remove(&peer);
                 inputs.push_back(Input::Link { peer, up: false });
-                self.schedule_redial(now, peer);
+                self.schedule_redial(now, DialTarget::Member(peer));
             }
         }
     }

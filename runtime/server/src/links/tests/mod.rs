@@ -7,6 +7,7 @@ use crate::source::EventSource;
 use bytes::Bytes;
 use iosdb_core::{
     DataDirectoryId, Incarnation, Input, Nanos, NodeId, NodeSet, Options, Time, View,
+    lifecycle::{Contact, DialTarget},
     message::{Body, ClientRequest, Handshake, Hello, PeerMessage},
     wire::{Chunk, Encoder, Framed},
 };
@@ -73,15 +74,15 @@ struct PeerSide {
 }
 
 impl HandshakePolicy for NodeId {
-    fn greet(&self, _: NodeId) -> Option<Handshake> {
+    fn greet(&self, _: DialTarget, _: &str) -> Option<Handshake> {
         Some(Handshake { node: *self, ..Handshake::default() })
     }
 
     fn respond(&self, caller: &Handshake) -> Option<Handshake> {
-        self.greet(caller.node)
+        self.greet(DialTarget::Member(caller.node), "")
     }
 
-    fn admits(&mut self, _: &Handshake, _: Option<&str>, _: &dyn Fn(&str) -> bool) -> bool {
+    fn receive(&mut self, _: Contact<'_>) -> bool {
         true
     }
 }

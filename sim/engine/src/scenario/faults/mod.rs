@@ -265,13 +265,17 @@ faults! {
     "reconfigure" Reconfigure { retry: Retry, settings: Settings }
         example "reconfigure until=1 every=50ms window=4"
 
-    /// Restarts a machine with another command line: `new`, `existing` or `auto`, and optionally machines, `token=N`
-    /// and `force`.
+    /// Restarts a machine with another command line: `new`, `existing` or `auto`, and optionally machines, `token=N`,
+    /// `opening=DURATION` (the time to read the directory), `moved` and `renamed` (a copy uses the address and the
+    /// name of its own machine), `force` and `repeat`, in this order.
     "start" StartMember { node: Target, command: CommandLine }
         example "lifecycle\nstart n0 new n0 n1 token=7 force"
     /// Reserves an id for the machine, as `etcdctl member add` does. A voter at its address is removed instead.
     "add" AddMember { node: Target }
         example "lifecycle\ncluster members=4 spares=1\nat 3s add n3\nstart n3 existing"
+    /// Like `add`, but the machine stays a learner, as with `etcdctl member add --learner`.
+    "add-learner" AddLearner { node: Target }
+        example "lifecycle\ncluster members=4 spares=1\nat 3s add-learner n3\nstart n3 existing"
     /// Ends the process, runs `ios recover takeover` with any loss accepted, and starts the member again.
     "takeover" TakeOver { node: Target }
         example "lifecycle\ntakeover n0"

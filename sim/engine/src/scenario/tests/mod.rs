@@ -122,8 +122,9 @@ fn scenario_with_every_directive_round_trips() {
     let text = EVERYTHING.replace("CLUSTER", CLUSTER).replace("WORKLOAD", WORKLOAD);
     let scenario: Scenario = text.parse().unwrap();
     assert_eq!(scenario.to_string(), text);
-    let operator =
-        "at 1s start n0 new n0 n1 token=7 force\nat 1s add n1\nat 1s takeover n0\nat 1s backup n0\nat 1s unpack n0\n";
+    let operator = "at 1s start n0 new n0 n1 token=7 opening=2s moved renamed force repeat\n\
+         at 1s add n1\nat 1s add-learner n1\n\
+         at 1s takeover n0\nat 1s backup n0\nat 1s unpack n0\n";
     let printed = format!("lifecycle\n{operator}").parse::<Scenario>().unwrap().to_string();
     assert!(printed.contains(operator), "{printed}");
     let text = text + operator;

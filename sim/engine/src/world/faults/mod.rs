@@ -83,6 +83,7 @@ fn fault_of(action: &Action) -> Option<&dyn Fault> {
         | Action::ExpectLeader(_) => return None,
         Action::StartMember(_)
         | Action::AddMember(_)
+        | Action::AddLearner(_)
         | Action::TakeOver(_)
         | Action::SaveBackup(_)
         | Action::UnpackBackup(_) => unreachable!("only a fleet has such lines"),

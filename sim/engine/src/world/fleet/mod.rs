@@ -11,11 +11,13 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `startup` | performs the steps of [`Startup`](iosdb_core::lifecycle::Startup), and takeovers |
-//! | `sockets` | connections, as the real driver makes them with its [`Gate`] |
+//! | `sockets` | connections, as the real driver makes them with its [`Gate`] and its [`Dialer`] |
 //! | `node` | the loop around a node, and its client |
 //! | `operator` | restores service after the plan, using only what members report |
-//! | `rules` | the oracles |
+//! | `guarantees` | the oracles for what users need after a disaster |
+//! | `rules` | the oracles for reads, quarantines and links |
 
+mod guarantees;
 mod node;
 mod operator;
 mod rules;
@@ -39,14 +41,14 @@ use crate::{
     system_under_test::AnyService,
 };
 use iosdb_core::{
-    Addresses, Input, Nanos, Node, NodeId, NodeSet, Time, UnixTime,
-    lifecycle::{Gate, Metadata},
+    Addresses, Epoch, Input, Nanos, Node, NodeId, NodeSet, Time, UnixTime,
+    lifecycle::{Dialer, Gate, Metadata, Probe},
     recover::identity_in,
     service,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often a process dials its peers and checks its connections.
+/// How often a process checks its connections.
 const TICK: Nanos = Nanos::millis(250);
 const TICKS_PER_SECOND: u64 = 4;
 /// The duration of one change to a data directory, or of a restart by a supervisor. A crash may occur between any two
@@ -61,6 +63,7 @@ pub(super) struct Fleet {
     sockets: Vec<sockets::Socket>,
     backup: Option<service::Machine<AnyService>>,
     ground_truth: rules::GroundTruth,
+    lineage: guarantees::Lineage,
 }
 
 /// The state of a machine, apart from its [`Process`](super::process::Process), which holds the node and the journal.
@@ -76,6 +79,8 @@ struct Machine {
 struct MachineImage {
     /// The address that the member announces. A clone announces that of its original.
     address: NodeId,
+    /// The member's name, which is that of a machine too.
+    name: NodeId,
     command: CommandLine,
     directory: DataDirectory,
 }
@@ -86,6 +91,7 @@ struct DataDirectory {
     metadata: Option<Metadata>,
     backup: Option<service::Machine<AnyService>>,
     history: rules::DirectoryHistory,
+    contacts: guarantees::DirectoryContacts,
 }
 
 /// The state of the driver in a running process.
@@ -96,9 +102,16 @@ struct Driver {
     gate: Option<Gate>,
     sockets: BTreeSet<usize>,
     links: BTreeMap<NodeId, usize>,
-    /// For each other member: the machine at its address, and the last time at which there was a link to it.
-    peers: BTreeMap<NodeId, (NodeId, Time)>,
+    /// Present once the node is open, and while a takeover queries the other members.
+    dialer: Option<Dialer>,
+    /// The targets that `dialer` has: the machine at the address of each member, and the probes.
+    dial_targets: (BTreeMap<NodeId, NodeId>, Vec<Probe>),
+    /// The earliest time for which a [`FleetStep::Dial`] is queued.
+    dial_scheduled_at: Option<Time>,
+    /// The node's epoch when the gate last observed it.
+    observed_epoch: Epoch,
     ticks: u64,
+    contacts: guarantees::ProcessContacts,
     observed: rules::ProcessObservations,
 }
 
@@ -107,8 +120,16 @@ struct Driver {
 pub enum FleetStep {
     Startup,
     Tick,
+    Dial,
     StoreMetadata,
     Arrive { socket: usize, message_id: MessageId, frame: Box<sockets::Frame> },
+}
+
+impl MachineImage {
+    /// The member's name and address, as its command line gives them.
+    fn own_addresses(&self) -> Addresses {
+        Addresses { name: Some(self.name.to_string()), ..addresses_of(self.address) }
+    }
 }
 
 fn addresses_of(machine: NodeId) -> Addresses {
@@ -126,7 +147,7 @@ impl World {
         let machine = |address| {
             let command = CommandLine { members, ..CommandLine::of(Mode::New) };
             Machine {
-                image: MachineImage { address, command, directory: DataDirectory::default() },
+                image: MachineImage { address, name: address, command, directory: DataDirectory::default() },
                 copy: None,
                 driver: None,
             }
@@ -170,6 +191,7 @@ impl World {
                 FleetStep::Arrive { socket, message_id, frame } => self.on_frame_arrival(socket, message_id, *frame),
                 _ if self.incarnation_of(machine_id) != incarnation || !self.has_process(machine_id) => {}
                 FleetStep::Startup => self.continue_startup(machine_id),
+                FleetStep::Dial => self.dial_due_targets(machine_id),
                 FleetStep::Tick => self.tick_process(machine_id),
                 FleetStep::StoreMetadata => {
                     self.directory(machine_id).metadata =
@@ -187,6 +209,7 @@ impl World {
         self.schedule_fleet_step(TICK, machine_id, FleetStep::Tick);
         self.driver(machine_id).ticks += 1;
         self.check_machine(machine_id);
+        self.check_guarantees(machine_id);
         let is_second = self.driver(machine_id).ticks.is_multiple_of(TICKS_PER_SECOND);
         self.maintain_sockets(machine_id, is_second);
         if is_second {
@@ -215,10 +238,10 @@ impl World {
             }
             Action::Restart(_) => return Some(self.start_process(machine_id)),
             Action::Resume(_) => return Some(self.lift_quarantine(machine_id)),
-            Action::AddMember(_) => {
-                return Some(
-                    self.resolve_leader().is_some_and(|leader| self.prepare_for_new_member(leader, machine_id)),
-                );
+            Action::AddMember(_) | Action::AddLearner(_) => {
+                let promotes = matches!(action, Action::AddMember(_));
+                let leader = self.resolve_leader();
+                return Some(leader.is_some_and(|leader| self.prepare_for_new_member(leader, machine_id, promotes)));
             }
             Action::StartMember(start) => self.start_with_command(machine_id, start.command),
             Action::TakeOver(_) => self.run_takeover_command(machine_id),
@@ -307,6 +330,7 @@ impl World {
                 ) as usize
             });
         }
+        self.driver(machine_id).dialer = None;
         self.close_sockets(machine_id, lost_power);
         self.fleet.machines[usize::from(machine_id.0)].driver = None;
     }

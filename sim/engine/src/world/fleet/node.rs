@@ -18,7 +18,9 @@ use iosdb_core::{
     Sequence, Time,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode},
 };
-use iosdb_store::{Operation, encode_list};
+use iosdb_store::{Keys, Operation, Watch, encode_list};
+
+const WATCH_CREDIT_BYTES: u32 = 1000;
 
 impl World {
     /// The node of a machine, unless it is in quarantine.
@@ -68,6 +70,9 @@ impl World {
         }
         if is_quarantined && !was_quarantined {
             self.close_sockets(machine_id, false);
+        }
+        if is_quarantined != was_quarantined {
+            self.update_dial_targets(machine_id);
         }
         self.schedule_node_timer(machine_id);
     }
@@ -161,6 +166,13 @@ impl World {
             self.outcome.operations += 1;
             self.submit_fleet_request(machine_id, ConnectionId(self.outcome.operations), body);
         }
+        // A client of the abandoned cluster resumes its watch here.
+        if let Some(seen) = self.revision_of_abandoned_cluster(machine_id) {
+            self.outcome.operations += 1;
+            let payload = Watch::new(Keys::ALL).to_bytes();
+            let watch = Body::Watch { from: seen.next(), credit: WATCH_CREDIT_BYTES, payload };
+            self.submit_fleet_request(machine_id, ConnectionId(self.outcome.operations), watch);
+        }
     }
 
     fn handle_response(&mut self, machine_id: NodeId, connection: ConnectionId, response: &ClientResponse) {
@@ -180,8 +192,10 @@ impl World {
             ClientResponse::Written { revision, .. } => {
                 self.trace_write(OPERATIONS_MAX + connection.0 as u32, format!("put {key} v, at {machine_id}"));
                 self.check_write(machine_id, key, revision);
+                self.check_guarantees_of_write(machine_id, revision);
             }
             ClientResponse::Read { tag, .. } => self.check_read(machine_id, Time(tag)),
+            ClientResponse::Events { .. } => return self.report_resumed_watch(machine_id),
             ClientResponse::Rejected { .. } => return self.outcome.counters.count(Counter::AllNotDone),
             _ => return,
         }

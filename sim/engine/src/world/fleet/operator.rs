@@ -9,6 +9,7 @@
 //! | a voter at another address than its cluster lists | updates the address |
 //! | a machine that has joined, but whose former disk has the vote | replaces that disk |
 //! | a member that is rejected as a copy, but not in quarantine | restarts it |
+//! | a member that a reader still rejects as a copy after that | empties its directory |
 //! | no leader, and the most recent member in a quarantine that can be lifted | lifts the quarantine |
 //! | no leader, but data | takes over on the most recent member |
 //! | no member that has ever served | bootstraps with a new token, unless a quorum only waits for emptied disks |
@@ -20,7 +21,8 @@ use crate::{
     world::{Phase, World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    ClusterId, ConnectionId, Edit, Membership, MembershipEntry, Nanos, NodeId, NodeSet, Reservation, Time, View,
+    ClusterId, Configuration, ConfiguredRole, ConnectionId, Edit, Membership, MembershipEntry, Nanos, NodeId, NodeSet,
+    Reservation, Time, View,
     message::{Admin, LinkRejection, Quarantine, Report, ReportedRole},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,6 +67,10 @@ impl World {
                     "switches off {machine_id}, which announces the address of another machine"
                 ));
                 self.kill_process(machine_id, false, None);
+            } else if self.is_test_copy(machine_id) {
+                self.trace_operator(format!("removes the test copy on {machine_id}"));
+                self.kill_process(machine_id, false, None);
+                self.wipe_directory(machine_id);
             }
         }
         while self.outcome.violation.is_none() {
@@ -87,6 +93,12 @@ impl World {
                     "restarts {machine_id}, because a member has met a later start of its disk"
                 ));
                 self.kill_process(machine_id, false, Some(POLL_INTERVAL));
+            } else if let Some((&machine_id, _)) = reports.iter().find(|(machine_id, report)| {
+                is_old_copy_for_reader(report) && operator.applied_procedures.insert(("empty", **machine_id, None))
+            }) {
+                self.trace_operator(format!("empties {machine_id}, because a reader rejects it as an old copy"));
+                self.kill_process(machine_id, false, None);
+                self.wipe_directory(machine_id);
             } else if let Some((leader, report)) = leader {
                 operator.chosen_cluster = report.status.cluster;
                 waits_since = self.now();
@@ -180,7 +192,7 @@ impl World {
                 }
                 continue;
             } else if !replaces && !is_reserved {
-                self.prepare_for_new_member(leader, machine_id);
+                self.prepare_for_new_member(leader, machine_id, true);
                 continue;
             }
             operator.applied_procedures.insert(task);
@@ -204,16 +216,13 @@ impl World {
     }
 
     /// Prepares for a new member on a machine: requests the removal of the voter at that address, or a reservation if
-    /// there is no such voter. Returns whether a change was requested.
-    pub(super) fn prepare_for_new_member(&mut self, leader: NodeId, machine_id: NodeId) -> bool {
+    /// there is no such voter. `promotes` is false for a member that should stay a learner. Returns whether a change
+    /// was requested.
+    pub(super) fn prepare_for_new_member(&mut self, leader: NodeId, machine_id: NodeId, promotes: bool) -> bool {
         let membership = self.node_at(leader).expect("a leader runs").membership();
         let is_free = |id: &NodeId| !membership.voters.contains_key(id) && !membership.reservations.contains_key(id);
         let free_id = (machine_id.0..).map(NodeId).find(is_free).expect("there are more ids than machines");
-        let reservation = Reservation {
-            addresses: addresses_of(machine_id),
-            promotes: true,
-            role: iosdb_core::ConfiguredRole::Voter,
-        };
+        let reservation = Reservation { addresses: addresses_of(machine_id), promotes, role: ConfiguredRole::Voter };
         let (edit, text) = match member_id_at(&membership, machine_id) {
             Some(id) => (Edit { remove: NodeSet::only(id), ..Edit::default() }, "remove the member"),
             None => (Edit { reserve: [(free_id, reservation)].into(), ..Edit::default() }, "expect a member"),
@@ -225,6 +234,7 @@ impl World {
         let Some(Ok(Some(change))) = self.node_at(leader).map(|node| node.membership().edited(edit)) else {
             return false;
         };
+        self.record_removals(leader, edit);
         self.trace_machine(leader, "members", || format!("is asked to {text}"));
         self.submit_fleet_request(
             leader,
@@ -240,7 +250,11 @@ impl World {
         else {
             return false;
         };
+        let quarantine = metadata.quarantine.clone();
         metadata.resume();
+        if let Some(Quarantine::TakenOver(other)) = quarantine {
+            self.record_abandonment(machine_id, other.cluster);
+        }
         self.trace_machine(machine_id, "resumes", || "is told to leave its quarantine".into());
         self.with_gate(machine_id, |gate, _| gate.metadata.resume());
         true
@@ -289,11 +303,14 @@ impl World {
             };
             reports.values().any(|report| report.status.node == *id && is_rejected(report))
         };
-        let will_begin = reports.values().any(|Report { status, rejection, .. }| {
+        let will_begin = reports.values().any(|report| {
+            let Report { status, rejection, .. } = report;
+            let configuration = report.spec.clone().and_then(|spec| Configuration::new(spec).ok());
+            let reachable = status.reachable.iter().copied().collect();
             status.cluster.is_some()
                 && rejection.is_none()
                 && status.role == ReportedRole::Bootstrapping
-                && status.reachable.len() * 2 > status.members.len()
+                && configuration.is_some_and(|configuration| configuration.quorums().has_both_quorums(reachable))
                 && status.members.iter().all(|id| status.reachable.contains(id) || is_emptied(id))
         });
         if will_begin || !operator.applied_procedures.insert(("begin again", NodeId(0), None)) {
@@ -316,6 +333,12 @@ impl World {
 fn is_superseded(report: &Report) -> bool {
     report.quarantine.is_none()
         && matches!(report.rejection, Some((_, LinkRejection::Incarnation | LinkRejection::OldCopy)))
+}
+
+/// Only a voter can make a member retire its disk, so a reader's rejection lasts until the operator acts.
+fn is_old_copy_for_reader(report: &Report) -> bool {
+    let is_reader = |peer| report.spec.as_ref().is_some_and(|spec| spec.role(peer) == ConfiguredRole::Reader);
+    is_superseded(report) && report.rejection.is_some_and(|(peer, _)| is_reader(peer))
 }
 
 fn member_id_at(membership: &Membership, machine_id: NodeId) -> Option<NodeId> {

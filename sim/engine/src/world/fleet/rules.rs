@@ -1,5 +1,5 @@
-//! The oracles of a fleet. They compare the behavior of members with what the simulator knows about each data
-//! directory.
+//! The oracles of a fleet that concern single members. They compare the behavior of members with what the simulator
+//! knows about each data directory. [`super::guarantees`] has the oracles that concern whole clusters.
 //!
 //! - A linearizable read sees all writes that its cluster has acknowledged or started with. If a disk of the cluster
 //!   was copied, the read sees at least the writes that its leader has acknowledged. No member drops a write that it
@@ -32,17 +32,16 @@ pub(super) struct GroundTruth {
     /// The disks that were rolled back or cloned.
     pub copied_disks: BTreeSet<DataDirectoryId>,
     disks: BTreeSet<(ClusterId, DataDirectoryId)>,
-    writes: Vec<AcknowledgedWrite>,
+    pub writes: Vec<AcknowledgedWrite>,
     highest_revision: Revision,
-    /// Each cluster that was taken over, with the disk on which the takeover ran.
-    takeovers: Vec<(ClusterId, DataDirectoryId)>,
 }
 
 /// An acknowledged write.
-struct AcknowledgedWrite {
-    key: String,
-    cluster: Option<ClusterId>,
-    acknowledged_at: Time,
+pub(super) struct AcknowledgedWrite {
+    pub key: String,
+    pub cluster: Option<ClusterId>,
+    pub revision: Revision,
+    pub acknowledged_at: Time,
     process: (NodeId, u32),
 }
 
@@ -52,10 +51,10 @@ pub(super) struct DirectoryHistory {
     began_empty: bool,
     /// The keys with which the cluster started, and the highest revision of any cluster until then.
     inherited: (Keys, Revision),
-    ancestors: Vec<(ClusterId, DataDirectoryId)>,
+    pub ancestors: Vec<(ClusterId, DataDirectoryId)>,
     /// The keys that the member's store held at the last tick but one.
     held_keys: Keys,
-    is_retired: bool,
+    pub is_retired: bool,
     pub was_forced: bool,
 }
 
@@ -77,20 +76,20 @@ impl DirectoryHistory {
     }
 }
 
-fn keys_of(service: &AnyService) -> Keys {
+pub(super) fn keys_of(service: &AnyService) -> Keys {
     service.store().expect("a fleet runs the store").iter().map(|pair| pair.key.to_vec()).collect()
 }
 
 impl World {
     /// Counts a check of `oracle`, and reports a violation unless `holds` is true.
-    fn require(&mut self, oracle: Oracle, holds: bool, text: impl FnOnce() -> String) {
+    pub(super) fn require(&mut self, oracle: Oracle, holds: bool, text: impl FnOnce() -> String) {
         self.outcome.checks.count(oracle);
         if !holds {
             self.report_violation(oracle, text());
         }
     }
 
-    fn directory_history(&self, machine_id: NodeId) -> &DirectoryHistory {
+    pub(super) fn directory_history(&self, machine_id: NodeId) -> &DirectoryHistory {
         &self.machine(machine_id).image.directory.history
     }
 
@@ -98,7 +97,7 @@ impl World {
         identity_in(&mut &self.processes[usize::from(machine_id.0)].disk).expect("the machine has a disk").directory_id
     }
 
-    fn cluster_at(&self, machine_id: NodeId) -> Option<ClusterId> {
+    pub(super) fn cluster_at(&self, machine_id: NodeId) -> Option<ClusterId> {
         self.node_at(machine_id)?.status().cluster
     }
 
@@ -107,12 +106,13 @@ impl World {
     }
 
     /// Whether a disk of this cluster was rolled back or cloned, and so may have forgotten votes.
-    fn has_copy(&self, cluster: Option<ClusterId>) -> bool {
+    pub(super) fn has_copy(&self, cluster: Option<ClusterId>) -> bool {
         let GroundTruth { disks, copied_disks, .. } = &self.fleet.ground_truth;
         disks.iter().any(|(disk_cluster, disk)| Some(*disk_cluster) == cluster && copied_disks.contains(disk))
     }
 
     pub(super) fn record_disk(&mut self, machine_id: NodeId) {
+        self.record_cluster(machine_id);
         self.fleet
             .ground_truth
             .disks
@@ -134,6 +134,7 @@ impl World {
         let write = AcknowledgedWrite {
             key,
             cluster: self.cluster_at(machine_id),
+            revision,
             acknowledged_at: self.now(),
             process: (machine_id, self.incarnation_of(machine_id)),
         };
@@ -143,7 +144,7 @@ impl World {
 
     /// Checks that the node that has replied to a read holds every write that was acknowledged before the read `began`.
     pub(super) fn check_read(&mut self, machine_id: NodeId, began: Time) {
-        let node = self.node_at(machine_id).expect("it has answered");
+        let node = self.node_at(machine_id).expect("it has responded");
         let cluster = self.cluster_at(machine_id);
         let leader = node
             .leader()
@@ -170,8 +171,9 @@ impl World {
 
     /// Checks that a member acts on `--force-new-cluster` only at the first start with that flag.
     pub(super) fn check_force_new_cluster(&mut self, machine_id: NodeId) {
+        let command = self.machine(machine_id).image.command;
         let is_first =
-            self.machine(machine_id).image.command.is_forced && !self.directory_history(machine_id).was_forced;
+            command.is_forced && (command.repeats_takeover || !self.directory_history(machine_id).was_forced);
         self.require(Oracle::Lifecycle, is_first, || format!("{machine_id} acts on a flag that was left in place"));
     }
 
@@ -200,7 +202,6 @@ impl World {
         self.require(Oracle::Lifecycle, keeps_own_writes, || {
             format!("the takeover of {machine_id} loses a write that its disk held")
         });
-        self.fleet.ground_truth.takeovers.push(ancestor);
         DirectoryHistory {
             ancestors: [&self.directory_history(machine_id).ancestors[..], &[ancestor]].concat(),
             ..self.initial_directory_history(Some(state))
@@ -224,10 +225,7 @@ impl World {
                     self.directory_history(machine_id).began_empty && other.cluster != cluster && has_token,
                 )
             }
-            Quarantine::TakenOver(_) => (
-                Oracle::Lifecycle,
-                self.fleet.ground_truth.takeovers.iter().any(|(old_cluster, _)| Some(*old_cluster) == cluster),
-            ),
+            Quarantine::TakenOver(other) => (Oracle::Lifecycle, self.has_cause_to_yield(cluster, other.cluster)),
         };
         self.require(oracle, has_cause, || format!("{machine_id} is in quarantine without a cause: {reason}"));
     }
@@ -317,8 +315,8 @@ impl World {
     fn dialed_voter(&self, from: NodeId, to: NodeId) -> Option<DataDirectoryId> {
         let node = self.active_node(from)?;
         let driver = self.machine(from).driver.as_ref()?;
-        let (id, _) =
-            driver.peers.iter().find(|(id, (machine_id, _))| *machine_id == to && !driver.links.contains_key(id))?;
+        let (members, _) = &driver.dial_targets;
+        let (id, _) = members.iter().find(|(id, machine_id)| **machine_id == to && !driver.links.contains_key(id))?;
         let voter = node.membership().voters.remove(id).filter(|entry| machine_at(&entry.addresses) == Some(to))?;
         (!self.has_broken_socket(from, to)).then_some(voter.nonce)
     }
@@ -333,7 +331,7 @@ impl World {
     fn reason_to_stop(&self, machine_id: NodeId, other: NodeId) -> Option<&'static str> {
         let stage_at = |machine_id| self.machine(machine_id).driver.as_ref().map(|driver| &driver.start.stage);
         if let Stage::Requesting(survivor) = stage_at(machine_id)? {
-            let is_queried = survivor.peers().values().any(|address| *address == other.to_string());
+            let is_queried = survivor.probes().iter().any(|probe| probe.peer.address == other.to_string());
             let cluster = match stage_at(other)? {
                 Stage::Requesting(rival) => rival.handshake.cluster,
                 _ => self.processes[usize::from(other.0)].led_view.and(self.cluster_at(other)),
@@ -351,6 +349,7 @@ impl World {
         if own_cluster
             .zip(self.dialed_voter(machine_id, other))
             .is_some_and(|ancestor| self.directory_history(other).ancestors.contains(&ancestor))
+            && !self.is_abandoned(other_status.cluster)
         {
             return Some("has taken its cluster over");
         }
@@ -361,6 +360,7 @@ impl World {
         let replaces = self.directory_history(machine_id).began_empty
             && is_newly_bootstrapped
             && self.machine(machine_id).image.address == machine_id
+            && !matches!(stage_at(machine_id)?, Stage::Opening(_))
             && self.token_at(machine_id) == self.token_at(other)
             && other_status.view > View::ZERO
             && self.dialed_voter(other, machine_id).is_some_and(|voter| voter != self.directory_id_at(machine_id));

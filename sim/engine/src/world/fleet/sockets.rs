@@ -12,15 +12,15 @@ use crate::{
 };
 use iosdb_core::{
     Input, Nanos, Node, NodeId, Start, Time,
-    lifecycle::{Gate, Route},
+    lifecycle::{Contact, DialTarget, Dialer, ExistingLink, Gate, Probe, Route},
     message::{Handshake, Hello, PeerMessage},
 };
-use std::mem;
+use std::{collections::BTreeMap, mem};
 
 /// After this time, a connection whose other end is unreachable is closed.
 const TCP_TIMEOUT: Nanos = Nanos::secs(5);
-/// After this time without a link, the member with the lower id dials too.
-const DIAL_BACK_DELAY: Nanos = Nanos::secs(1);
+/// After this time, a connection that has not become a link is closed.
+const HELLO_TIMEOUT: Nanos = Nanos::secs(5);
 
 #[derive(Clone, Debug)]
 pub enum Frame {
@@ -34,8 +34,12 @@ pub enum Frame {
 pub(super) struct Socket {
     pub machine: NodeId,
     pub is_open: bool,
-    /// The member at the other end. `None` for a dialer that wants no link, and until a caller is admitted.
+    opened_at: Time,
+    /// `None` at the end that has accepted the connection.
+    target: Option<DialTarget>,
+    /// The member at the other end, once its handshake is admitted.
     peer: Option<NodeId>,
+    has_received_hello: bool,
     /// The latest `Hello` on a connection that is on hold until the node decides whether to admit the peer.
     hello: Option<Box<Hello>>,
     backlog: Vec<Frame>,
@@ -71,98 +75,158 @@ impl World {
         let machine = &mut self.fleet.machines[usize::from(machine_id.0)];
         let gate = machine.driver.as_mut()?.gate.as_mut()?;
         let node = self.processes[usize::from(machine_id.0)].node.as_ref()?;
-        let before = gate.metadata.quarantine.clone();
+        let quarantine_before = gate.metadata.quarantine.clone();
+        let floor_before = gate.metadata.revision_floor();
         let result = call(gate, node);
         let quarantine = gate.metadata.quarantine.clone();
+        let floor = gate.metadata.revision_floor();
         if machine.image.directory.metadata.as_ref() != Some(&gate.metadata) {
             self.schedule_fleet_step(STEP_TIME, machine_id, FleetStep::StoreMetadata);
         }
-        if quarantine != before {
+        if let Some(floor) = floor.filter(|_| floor != floor_before) {
+            self.feed_input(machine_id, Input::RevisionFloor(floor));
+        }
+        if quarantine != quarantine_before {
             self.feed_input(machine_id, Input::Quarantine(quarantine));
         }
         Some(result)
     }
 
-    /// Flushes working connections, times out broken ones, and dials the peers without a link. `is_second` is true for
+    /// Flushes working connections, times out broken ones, and updates whom the process dials. `is_second` is true for
     /// one tick in each second.
     pub(super) fn maintain_sockets(&mut self, machine_id: NodeId, is_second: bool) {
         let now = self.now();
         for number in self.sockets_of(machine_id) {
             let works = self.are_connected(machine_id, self.socket_machines(number).1)
                 && self.fleet.sockets[number ^ 1].is_open;
+            let is_link = self.is_link(number);
             let socket = &mut self.fleet.sockets[number];
             socket.broken_since = (!works).then(|| socket.broken_since.unwrap_or(now));
             socket.was_broken |= !works;
-            if works {
+            if !is_link && socket.opened_at + HELLO_TIMEOUT <= now {
+                self.close_socket(number, false);
+            } else if works {
                 mem::take(&mut socket.backlog).into_iter().for_each(|frame| self.send_frame(number, frame));
             } else if socket.broken_since.is_some_and(|since| since + TCP_TIMEOUT <= now) {
                 self.close_socket(number, true);
             }
         }
-        if is_second {
+        let Some(epoch) = self.node_at(machine_id).map(Node::epoch) else { return };
+        if mem::replace(&mut self.driver(machine_id).observed_epoch, epoch) != epoch || is_second {
             self.observe_members(machine_id);
         }
-        let Some(driver) = &self.machine(machine_id).driver else { return };
-        if let Stage::Requesting(survivor) = &driver.start.stage {
-            return survivor.peers().into_iter().for_each(|(id, address)| self.probe(machine_id, id, &address));
-        }
-        let Some(own_id) = self.active_node(machine_id).map(Node::id) else { return };
-        for (peer, (to, linked_at)) in driver.peers.clone() {
-            if self.linked_socket(machine_id, peer).is_some() {
-                self.driver(machine_id).peers.insert(peer, (to, now));
-            } else if own_id > peer || linked_at + DIAL_BACK_DELAY <= now {
-                self.dial(machine_id, (peer, to), true);
-            }
-        }
+    }
+
+    fn is_link(&self, socket: usize) -> bool {
+        let Socket { machine, peer, .. } = self.fleet.sockets[socket];
+        peer.is_some_and(|peer| self.linked_socket(machine, peer) == Some(socket))
     }
 
     fn observe_members(&mut self, machine_id: NodeId) {
-        let now = self.now();
         let unix_time = self.unix_time();
-        let observed = self.with_gate(machine_id, |gate, node| (gate.observe(node, unix_time), gate.metadata.clone()));
-        let (Some((rejecting_peer, metadata)), Some(node)) = (observed, self.active_node(machine_id)) else { return };
-        let own_id = node.id();
-        let known = mem::take(&mut self.driver(machine_id).peers);
-        for (peer, addresses) in metadata.addresses.iter().filter(|(peer, _)| **peer != own_id) {
-            let Some(to) = machine_at(addresses) else { continue };
-            self.driver(machine_id).peers.insert(*peer, (to, known.get(peer).map_or(now, |(_, linked_at)| *linked_at)));
-            if own_id < *peer && !known.contains_key(peer) {
-                self.dial(machine_id, (*peer, to), false);
-            }
-        }
-        metadata.former_peers().iter().for_each(|(id, address)| self.probe(machine_id, *id, address));
+        let rejecting_peer = self.with_gate(machine_id, |gate, node| gate.observe(node, unix_time)).flatten();
         if let Some(link) = rejecting_peer.and_then(|peer| self.linked_socket(machine_id, peer)) {
             self.close_socket(link, false);
         }
+        self.update_dial_targets(machine_id);
     }
 
-    /// Dials an address only to exchange handshakes, without making a link.
-    fn probe(&mut self, machine_id: NodeId, peer: NodeId, address: &str) {
-        self.dial(machine_id, (peer, parse::node(address).expect("an address names a machine")), false);
+    /// Tells the dialer of an open node about changes of its members and its probes.
+    pub(super) fn update_dial_targets(&mut self, machine_id: NodeId) {
+        let gate = self.machine(machine_id).driver.as_ref().and_then(|driver| driver.gate.as_ref());
+        let (Some(gate), Some(node)) = (gate, self.node_at(machine_id)) else { return };
+        let mut members = node.addresses();
+        if !node.votes() {
+            // A learner's list of members may be outdated, so the list from its command line comes first.
+            members.extend(gate.metadata.addresses.clone());
+        }
+        members.retain(|id, _| *id != node.id() && node.quarantine().is_none());
+        let machines = members.iter().filter_map(|(id, addresses)| Some((*id, machine_at(addresses)?))).collect();
+        self.set_dial_targets(machine_id, node.id(), machines, gate.probes(node));
     }
 
-    fn dial(&mut self, machine_id: NodeId, (peer, to): (NodeId, NodeId), wants_link: bool) {
-        let driver = self.machine(to).driver.as_ref();
-        let listens =
-            driver.is_some_and(|driver| driver.gate.is_some() || !matches!(driver.start.stage, Stage::Deciding));
-        let is_dialed = |socket: usize| socket.is_multiple_of(2) && self.socket_machines(socket).1 == to;
-        if machine_id == to
-            || !listens
-            || !self.are_connected(machine_id, to)
-            || self.sockets_of(machine_id).into_iter().any(is_dialed)
-        {
+    pub(super) fn set_dial_targets(
+        &mut self,
+        machine_id: NodeId,
+        own_id: NodeId,
+        members: BTreeMap<NodeId, NodeId>,
+        probes: Vec<Probe>,
+    ) {
+        let now = self.now();
+        let driver = self.driver(machine_id);
+        let targets = (members, probes);
+        if driver.dialer.is_some() && driver.dial_targets == targets {
             return;
         }
-        let handshake = match &self.driver(machine_id).start.stage {
-            Stage::Requesting(survivor) => survivor.handshake.clone(),
-            _ => self.with_gate(machine_id, |gate, node| gate.greet(node, peer)).expect("the node is open"),
+        let dialer = driver.dialer.get_or_insert_with(|| Dialer::new(own_id));
+        dialer.set_targets(
+            now,
+            targets.0.keys().copied().collect(),
+            &targets.1,
+            driver.links.keys().copied().collect(),
+        );
+        driver.dial_targets = targets;
+        self.schedule_dialing(machine_id);
+    }
+
+    fn schedule_dialing(&mut self, machine_id: NodeId) {
+        let now = self.now();
+        let driver = self.driver(machine_id);
+        let Some(deadline) = driver.dialer.as_ref().and_then(Dialer::deadline) else { return };
+        if driver.dial_scheduled_at.is_none_or(|scheduled_at| deadline.max(now) < scheduled_at) {
+            driver.dial_scheduled_at = Some(deadline.max(now));
+            self.schedule_fleet_step(deadline.since(now), machine_id, FleetStep::Dial);
+        }
+    }
+
+    pub(super) fn dial_due_targets(&mut self, machine_id: NodeId) {
+        let now = self.now();
+        let driver = self.driver(machine_id);
+        driver.dial_scheduled_at.take_if(|scheduled_at| *scheduled_at <= now);
+        let due = driver.dialer.as_mut().map(|dialer| dialer.take_due(now)).unwrap_or_default();
+        for target in due {
+            self.dial(machine_id, target);
+        }
+        self.schedule_dialing(machine_id);
+    }
+
+    fn dial(&mut self, machine_id: NodeId, target: DialTarget) {
+        let now = self.now();
+        let driver = self.driver(machine_id);
+        let dialer = driver.dialer.as_ref().expect("the dialer has chosen the target");
+        let to = match (target, dialer.probe(target)) {
+            (DialTarget::Member(peer), _) => driver.dial_targets.0[&peer],
+            (_, probe) => {
+                parse::node(&probe.expect("the probe is wanted").address).expect("an address names a machine")
+            }
+        };
+        let other_driver = self.machine(to).driver.as_ref();
+        let listens =
+            other_driver.is_some_and(|driver| driver.gate.is_some() || !matches!(driver.start.stage, Stage::Deciding));
+        // An attempt across a partition fails at once. That costs about as much time as the retries of a real kernel.
+        if machine_id == to || !listens || !self.are_connected(machine_id, to) {
+            return self.record_disconnection(machine_id, target);
+        }
+        let greeting = match (&self.driver(machine_id).start.stage, target) {
+            (Stage::Requesting(survivor), _) => Some(survivor.handshake.clone().into_greeting()),
+            (_, DialTarget::Member(peer)) => self.with_gate(machine_id, |gate, node| gate.greet_member(node, peer)),
+            _ => self.with_gate(machine_id, |gate, node| gate.greet_address(node, &to.to_string())),
         };
         let socket = self.fleet.sockets.len();
-        for (number, machine, peer) in [(socket, machine_id, wants_link.then_some(peer)), (socket + 1, to, None)] {
-            self.fleet.sockets.push(Socket { machine, is_open: true, peer, ..Socket::default() });
+        for (number, machine, target) in [(socket, machine_id, Some(target)), (socket + 1, to, None)] {
+            self.fleet.sockets.push(Socket { machine, is_open: true, opened_at: now, target, ..Socket::default() });
             self.driver(machine).sockets.insert(number);
         }
-        self.send_frame(socket, Frame::Handshake(Box::new(handshake)));
+        self.send_frame(socket, Frame::Handshake(Box::new(greeting.expect("the node is open"))));
+    }
+
+    fn record_disconnection(&mut self, machine_id: NodeId, target: DialTarget) {
+        let now = self.now();
+        let has_link = target.member().is_some_and(|peer| self.linked_socket(machine_id, peer).is_some());
+        if !has_link && let Some(dialer) = &mut self.driver(machine_id).dialer {
+            dialer.record_disconnection(now, target);
+            self.schedule_dialing(machine_id);
+        }
     }
 
     pub(super) fn send_frame(&mut self, number: usize, frame: Frame) {
@@ -202,53 +266,73 @@ impl World {
             return self.trace(TraceEvent::Lost { message_id, reason: Loss::ConnectionClosed });
         }
         self.trace(TraceEvent::Delivered { message_id });
+        self.fleet.sockets[socket].has_received_hello |= matches!(frame, Frame::Message(PeerMessage::Hello(_)));
         match (frame, peer) {
             (Frame::Close, _) => self.close_socket(socket, true),
-            (Frame::Handshake(other), _) => self.exchange_handshake(socket, &other),
-            (Frame::Message(message), Some(from)) if self.linked_socket(machine_id, from) == Some(socket) => {
+            (Frame::Handshake(other), _) => self.receive_handshake(socket, &other),
+            (Frame::Message(message), Some(from)) if self.is_link(socket) => {
+                self.driver(machine_id).dialer.iter_mut().for_each(|dialer| dialer.record_message(from));
                 self.feed_input(machine_id, Input::Peer { from, message });
             }
             (Frame::Message(PeerMessage::Hello(hello)), Some(from)) => {
-                let route = Route::of(&hello, self.linked_socket(machine_id, from).is_some());
+                let own_id = self.node_at(machine_id).expect("only an open node admits a caller").id();
+                let link = self.linked_socket(machine_id, from).map(|link| {
+                    let is_confirmed = self.fleet.sockets[link].has_received_hello;
+                    if is_confirmed { ExistingLink::Confirmed } else { ExistingLink::Unconfirmed }
+                });
+                let route = Route::of(own_id, &hello, link);
                 self.fleet.sockets[socket].hello = Some(hello);
                 match route {
                     Route::Link => self.establish_link(socket, from),
                     Route::Hold(input) => self.feed_input(machine_id, input),
+                    Route::Ignore => {}
                 }
             }
             (Frame::Message(_), _) => {}
         }
     }
 
-    fn exchange_handshake(&mut self, socket: usize, other: &Handshake) {
-        let now = self.unix_time();
+    fn receive_handshake(&mut self, socket: usize, other: &Handshake) {
+        let unix_time = self.unix_time();
         let (machine_id, from) = self.socket_machines(socket);
-        let is_dialer = socket.is_multiple_of(2);
-        let dialed = is_dialer.then(|| from.to_string());
-        let verdict = self.with_gate(machine_id, |gate, node| {
-            let admits = gate.admits(node, now, other, dialed.as_deref(), &|_| true);
-            (admits, (!is_dialer).then(|| gate.respond(node, other)))
+        let Socket { target, peer: admitted_peer, .. } = self.fleet.sockets[socket];
+        let dialed = target.map(|_| from.to_string());
+        let contact = Contact { other, dialed: dialed.as_deref(), certifies: &|_| true };
+        let decision = self.with_gate(machine_id, |gate, node| {
+            let verdict = gate.decide(node, unix_time, contact);
+            gate.apply(node, unix_time, contact, &verdict);
+            let reply = if target.is_some() { gate.follow_up(node, other) } else { gate.respond(node, other) };
+            (verdict.may_link, reply)
         });
-        let (admits, response) = match verdict {
-            _ if !self.fleet.sockets[socket].is_open => return,
-            Some(verdict) => verdict,
-            None => {
-                let start = &mut self.driver(machine_id).start;
-                start.handshakes.insert(from, other.clone());
-                let Stage::Requesting(survivor) = &start.stage else { return self.close_socket(socket, false) };
-                (false, (!is_dialer).then(|| survivor.handshake.clone()))
+        // The second handshake of an admitted caller gets no response.
+        if !self.fleet.sockets[socket].is_open || admitted_peer.is_some() {
+            return;
+        }
+        let (may_link, reply) = decision.unwrap_or_else(|| {
+            let start = &mut self.driver(machine_id).start;
+            start.handshakes.insert(from, other.clone());
+            (false, start.own_handshake().and_then(|own| own.into_response_to(other)))
+        });
+        let now = self.now();
+        let keeps_connection = match target {
+            None => may_link,
+            Some(target) => {
+                let wants_link = |dialer: &Dialer| dialer.wants_link(now, other.node);
+                may_link
+                    && target == DialTarget::Member(other.node)
+                    && self.linked_socket(machine_id, other.node).is_none()
+                    && self.driver(machine_id).dialer.as_ref().is_some_and(wants_link)
             }
         };
-        response.into_iter().for_each(|response| self.send_frame(socket, Frame::Handshake(Box::new(response))));
-        if admits && !is_dialer {
-            self.fleet.sockets[socket].peer = Some(other.node);
-        } else if admits
-            && self.fleet.sockets[socket].peer == Some(other.node)
-            && self.linked_socket(machine_id, other.node).is_none()
-        {
+        if let Some(reply) = reply.filter(|_| target.is_none() || keeps_connection) {
+            self.send_frame(socket, Frame::Handshake(Box::new(reply)));
+        }
+        if !keeps_connection {
+            return self.close_socket(socket, false);
+        }
+        self.fleet.sockets[socket].peer = Some(other.node);
+        if target.is_some() {
             self.establish_link(socket, other.node);
-        } else {
-            self.close_socket(socket, false);
         }
     }
 
@@ -260,7 +344,9 @@ impl World {
         }
         // Check again that the socket is open, because each input may stop the process or put it in quarantine.
         if self.fleet.sockets[socket].is_open {
-            self.driver(machine_id).links.insert(peer, socket);
+            let driver = self.driver(machine_id);
+            driver.links.insert(peer, socket);
+            driver.dialer.iter_mut().for_each(|dialer| dialer.record_link(peer));
             self.feed_input(machine_id, Input::Link { peer, up: true });
         }
         if let Some(hello) = self.fleet.sockets[socket].hello.take() {
@@ -292,6 +378,7 @@ impl World {
         let socket = &mut self.fleet.sockets[number];
         let machine_id = socket.machine;
         let peer = socket.peer;
+        let target = socket.target;
         socket.hello = None;
         if !mem::take(&mut socket.is_open) {
             return;
@@ -302,7 +389,10 @@ impl World {
         self.driver(machine_id).sockets.remove(&number);
         if let Some(peer) = peer.filter(|peer| self.linked_socket(machine_id, *peer) == Some(number)) {
             self.driver(machine_id).links.remove(&peer);
+            self.record_disconnection(machine_id, DialTarget::Member(peer));
             self.feed_input(machine_id, Input::Link { peer, up: false });
+        } else if let Some(target) = target {
+            self.record_disconnection(machine_id, target);
         }
     }
 }

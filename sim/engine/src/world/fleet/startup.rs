@@ -10,11 +10,13 @@ use crate::{
     world::{World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    Configuration, ConfigurationSpec, DataDirectoryId, DiskAction, Input, Membership, Nanos, Node, NodeConfig, NodeId,
-    Options,
+    Addresses, Configuration, ConfigurationSpec, DataDirectoryId, DiskAction, Input, Membership, Nanos, Node,
+    NodeConfig, NodeId, Options,
     backup::{Restoration, RestoredLeases},
     journal::{self, UnsealedDisk},
-    lifecycle::{Contents, Gate, Intent, Joiner, Metadata, Startup, Step, Survivor, WhenEmpty},
+    lifecycle::{
+        Contents, Gate, Intent, Joiner, Metadata, StartRejection, Startup, Step, Survivor, TakeoverRejection, WhenEmpty,
+    },
     message::Handshake,
     recover::{SurvivingDisk, identity_in},
     service::Machine,
@@ -39,8 +41,21 @@ pub(super) enum Stage {
     #[default]
     Deciding,
     Listening,
+    /// The node reads its data directory. The field is its response to callers.
+    Opening(Box<Handshake>),
     Requesting(Box<Survivor<AnyService>>),
     Sealed(Box<Survivor<AnyService>>),
+}
+
+impl StartupProgress {
+    /// The response to a caller in this stage, if there is one.
+    pub(super) fn own_handshake(&self) -> Option<Handshake> {
+        match &self.stage {
+            Stage::Deciding | Stage::Listening => None,
+            Stage::Opening(handshake) => Some(Handshake::clone(handshake)),
+            Stage::Requesting(survivor) | Stage::Sealed(survivor) => Some(survivor.handshake.clone()),
+        }
+    }
 }
 
 fn genesis_of(metadata: &Metadata) -> Configuration {
@@ -53,8 +68,12 @@ impl World {
         let image = &mut self.fleet.machines[usize::from(machine_id.0)].image;
         let members = if command.members.is_empty() { image.command.members } else { command.members };
         image.command = CommandLine { members, ..command };
-        if image.directory.metadata.is_none() {
+        let is_empty = image.directory.metadata.is_none();
+        if is_empty || command.is_moved {
             image.address = machine_id;
+        }
+        if is_empty || command.is_renamed {
+            image.name = machine_id;
         }
         self.start_process(machine_id);
     }
@@ -72,9 +91,13 @@ impl World {
         if self.has_process(machine_id) {
             return false;
         }
-        let CommandLine { mode, members, token, is_forced } = self.machine(machine_id).image.command;
+        let image = &self.machine(machine_id).image;
+        let CommandLine { mode, members, token, is_forced, repeats_takeover, .. } = image.command;
         let startup = Startup::new(Intent {
             first_members: Some(members.to_string()),
+            listed_members: (0..).map(NodeId).zip(members.iter().map(addresses_of)).collect(),
+            own_addresses: image.own_addresses(),
+            has_default_addresses: false,
             when_empty: match mode {
                 Mode::New => WhenEmpty::Bootstrap,
                 Mode::Existing => WhenEmpty::Join,
@@ -84,10 +107,12 @@ impl World {
             token: token.map(|token| token.to_string()),
             default_token: Some("0".into()),
             forces_new_cluster: is_forced,
+            repeats_takeover,
         });
         let start = StartupProgress { startup, ..StartupProgress::default() };
         self.fleet.machines[usize::from(machine_id.0)].driver = Some(Driver { start, ..Driver::default() });
         self.processes[usize::from(machine_id.0)].incarnation += 1;
+        self.record_start(machine_id);
         self.trace(TraceEvent::Started { node: machine_id, incarnation: self.incarnation_of(machine_id) });
         self.schedule_fleet_step(TICK, machine_id, FleetStep::Tick);
         true
@@ -102,11 +127,13 @@ impl World {
     }
 
     pub(super) fn continue_startup(&mut self, machine_id: NodeId) {
+        self.driver(machine_id).dialer = None;
         self.close_sockets(machine_id, false);
         let start = &mut self.driver(machine_id).start;
         let handshakes: Vec<_> = mem::take(&mut start.handshakes).into_values().collect();
         match mem::take(&mut start.stage) {
             Stage::Deciding => return self.take_startup_step(machine_id),
+            Stage::Opening(_) => return self.open_node(machine_id),
             Stage::Listening => start.startup.heard(handshakes),
             Stage::Requesting(survivor) => self.decide_takeover(machine_id, survivor, &handshakes),
             Stage::Sealed(survivor) => self.commit_takeover(machine_id, *survivor),
@@ -124,8 +151,27 @@ impl World {
         let now = self.unix_time();
         let mut delay = STEP_TIME;
         match self.driver(machine_id).start.startup.next_step(&contents, now) {
-            Err(rejection) => return self.reject_start(machine_id, format!("its directory {rejection}")),
-            Ok(Step::Start) => return self.open_node(machine_id),
+            Err(rejection) => {
+                if rejection == StartRejection::Moved {
+                    self.check_exit_after_move(machine_id);
+                }
+                return self.reject_start(machine_id, format!("its directory {rejection}"));
+            }
+            Ok(Step::Start) => match (&contents, self.machine(machine_id).image.command.opening) {
+                (Contents::Disk(Some(identity), metadata), Some(opening_time)) => {
+                    let handshake = metadata.starting_handshake(identity);
+                    self.driver(machine_id).start.stage = Stage::Opening(Box::new(handshake));
+                    delay = opening_time;
+                }
+                _ => return self.open_node(machine_id),
+            },
+            Ok(Step::ChangeRestoredMembers(metadata)) => self.change_restored_members(machine_id, metadata),
+            Ok(Step::IgnoreMemberList(rejection)) => {
+                self.trace_machine(machine_id, "list ignored", || {
+                    format!("ignores its changed list of members, because {rejection}")
+                });
+            }
+            Ok(Step::Clone(metadata, addresses)) => self.clone_cluster(machine_id, metadata, addresses),
             Ok(Step::Bootstrap(metadata) | Step::Restore(metadata)) => self.install_first_disk(machine_id, metadata),
             Ok(Step::Join(metadata)) => self.try_to_join(machine_id, metadata),
             Ok(Step::Wait) => delay = TICK,
@@ -174,7 +220,12 @@ impl World {
         let disk = &mut self.processes[usize::from(machine_id.0)].disk;
         disk.wipe();
         actions.into_iter().for_each(|action| disk.apply_now(action));
-        *self.directory(machine_id) = DataDirectory { metadata: Some(metadata), backup: None, history };
+        let directory = self.directory(machine_id);
+        // A successor knows the addresses that its old disk knew.
+        let contacts =
+            if metadata.ancestry.ancestors.is_empty() { Default::default() } else { directory.contacts.clone() };
+        *directory = DataDirectory { metadata: Some(metadata), backup: None, history, contacts };
+        self.record_installation(machine_id);
     }
 
     fn restoration_actions(
@@ -197,7 +248,11 @@ impl World {
         let addresses: BTreeMap<_, _> = (0..).map(NodeId).zip(machines.iter().map(addresses_of)).collect();
         let id = NodeId(machines.rank(image.address) as u8);
         let settings = self.config.as_ref().expect("set before any node starts").configuration.spec().clone();
-        let spec = ConfigurationSpec { members: addresses.keys().copied().collect(), ..settings };
+        let mut spec = ConfigurationSpec { members: addresses.keys().copied().collect(), ..settings };
+        // The scenario's roles are meant for its initial members, and may not suit another list.
+        if spec.members != self.scenario.cluster.initial_members() {
+            spec.roles.clear();
+        }
         let genesis = Configuration::new(spec).expect("a majority suits any members");
         let backup = self.directory(machine_id).backup.take();
         let history = self.initial_directory_history(backup.as_ref());
@@ -210,6 +265,34 @@ impl World {
         self.trace_machine(machine_id, "new disk", || {
             format!("installs a disk with {contents}, as member {} of {machines}", id.0)
         });
+    }
+
+    fn change_restored_members(&mut self, machine_id: NodeId, metadata: Metadata) {
+        let disk = self.read_disk(machine_id).expect("the directory has a disk");
+        let id = disk.identity.node;
+        let state = disk.into_restored_state().expect("the disk is restored and undamaged");
+        let genesis = genesis_of(&metadata);
+        let restoration = Restoration::of_prepared(id, &genesis, state, self.generate_nonce(machine_id) as u64);
+        let actions = restoration.expect("the counters of a short run cannot overflow").collect();
+        let history = self.directory(machine_id).history.clone();
+        self.install_data_directory(machine_id, actions, metadata, history);
+        self.outcome.coverage.insert(CoveragePoint::RestoredMembersChanged);
+        self.trace_machine(machine_id, "other members", || {
+            format!("restores its backup again, for {} members", genesis.members().len())
+        });
+    }
+
+    fn clone_cluster(&mut self, machine_id: NodeId, metadata: Metadata, addresses: Addresses) {
+        let Some(survivor) = self.open_survivor(machine_id) else {
+            return self.trace_machine(machine_id, "no clone", || "has no state to clone".into());
+        };
+        let id = survivor.handshake.node;
+        let (genesis, state, metadata) = survivor.into_clone(metadata, addresses);
+        let history = self.initial_directory_history(Some(&state));
+        let actions = self.restoration_actions(machine_id, id, &genesis, state);
+        self.install_data_directory(machine_id, actions, metadata, history);
+        self.outcome.coverage.insert(CoveragePoint::ClusterCloned);
+        self.trace_machine(machine_id, "clone", || "turns its copy into a separate cluster".into());
     }
 
     /// Queries the reachable members on the command line, and formats the disk for joining if their cluster expects
@@ -234,24 +317,36 @@ impl World {
         let source =
             nodes[memberships.iter().position(|candidate| candidate == membership).expect("it is one of them")].0;
         let genesis = Configuration::new(membership.genesis.clone()).expect("a member reports a valid configuration");
-        let bootstrap = membership.bootstrapped.clone().expect("a cluster with a place is bootstrapped");
+        let bootstrap = membership.bootstrapped.clone().expect("only a running cluster admits a joining member");
         let actions =
             journal::format_to_join(id, self.generate_nonce(machine_id), &genesis, bootstrap).expect("they match");
         let addresses =
             membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).chain([(id, own_addresses)]);
         let history = self.directory(source).history.for_joining_member();
         self.install_data_directory(machine_id, actions, metadata.of_cluster(&genesis, addresses.collect()), history);
+        self.directory(machine_id).contacts.fellows = self.directory(source).contacts.fellows.clone();
         self.trace_machine(machine_id, "joins", || {
             format!("installs an empty disk, to join {source} as member {}", id.0)
         });
     }
 
-    pub(super) fn open_survivor(&mut self, machine_id: NodeId) -> Option<Survivor<AnyService>> {
-        let metadata = self.directory(machine_id).metadata.clone()?;
-        let genesis = genesis_of(&metadata);
+    fn read_disk(&mut self, machine_id: NodeId) -> Option<SurvivingDisk<AnyService>> {
+        let genesis = genesis_of(self.directory(machine_id).metadata.as_ref()?);
         let disk = &mut self.processes[usize::from(machine_id.0)].disk;
         let disk = SurvivingDisk::read(&genesis, &self.scenario.cluster.options, AnyService::default(), disk);
-        Survivor::new(disk.expect("an undamaged disk can be read"), &genesis, metadata).ok()
+        Some(disk.expect("an undamaged disk can be read"))
+    }
+
+    pub(super) fn open_survivor(&mut self, machine_id: NodeId) -> Option<Survivor<AnyService>> {
+        let disk = self.read_disk(machine_id)?;
+        let mut metadata = self.directory(machine_id).metadata.clone()?;
+        let image = &self.machine(machine_id).image;
+        if image.command.is_moved
+            && let Some(own) = metadata.addresses.get_mut(&disk.identity.node)
+        {
+            own.peer = image.own_addresses().peer;
+        }
+        Survivor::new(disk, &genesis_of(&metadata), metadata).ok()
     }
 
     /// Begins to query the other members before a takeover. Returns the time until the next step.
@@ -260,6 +355,7 @@ impl World {
             self.trace_machine(machine_id, "no takeover", || "has no cluster to take over".into());
             return STEP_TIME;
         };
+        self.set_dial_targets(machine_id, survivor.handshake.node, BTreeMap::new(), survivor.probes());
         self.driver(machine_id).start.stage = Stage::Requesting(Box::new(survivor));
         self.trace_machine(machine_id, "asks", || "asks the other members whether it may take over".into());
         LISTEN_TIME
@@ -268,6 +364,9 @@ impl World {
     fn decide_takeover(&mut self, machine_id: NodeId, survivor: Box<Survivor<AnyService>>, handshakes: &[Handshake]) {
         if let Err(rejection) = survivor.check(handshakes, survivor.missing) {
             self.outcome.coverage.insert(CoveragePoint::TakeoverRefused);
+            if matches!(rejection, TakeoverRejection::Starting { .. }) {
+                self.outcome.coverage.insert(CoveragePoint::TakeoverWaitsForStart);
+            }
             self.driver(machine_id).observed = Default::default();
             return self.trace_machine(machine_id, "no takeover", || format!("refuses to take over: {rejection}"));
         }
@@ -282,6 +381,7 @@ impl World {
         let Handshake { node, cluster, .. } = survivor.handshake.clone();
         let warns = survivor.missing.is_some();
         let (genesis, state, metadata) = survivor.into_successor();
+        self.check_loss_was_accepted(machine_id, cluster.expect("a survivor has a cluster"), &state);
         let history = self.check_takeover(machine_id, cluster.expect("a survivor has a cluster"), &state, warns);
         let was_forced = self.machine(machine_id).image.command.is_forced;
         self.install_data_directory(
@@ -303,7 +403,7 @@ impl World {
     fn open_node(&mut self, machine_id: NodeId) {
         let metadata = self.directory(machine_id).metadata.clone().expect("only a disk starts");
         let command = self.machine(machine_id).image.command;
-        let own_addresses = addresses_of(self.machine(machine_id).image.address);
+        let own_addresses = self.machine(machine_id).image.own_addresses();
         self.directory(machine_id).history.was_forced = command.is_forced;
         let now = self.now();
         let seed = self.generate_nonce(machine_id) as u64;
@@ -322,7 +422,11 @@ impl World {
             Ok(node) => {
                 process.node = Some(node);
                 let quarantine = metadata.quarantine.clone();
+                let revision_floor = metadata.revision_floor();
                 self.driver(machine_id).gate = Some(Gate::new(metadata));
+                if let Some(floor) = revision_floor {
+                    self.feed_input(machine_id, Input::RevisionFloor(floor));
+                }
                 self.feed_input(machine_id, Input::Quarantine(quarantine));
                 self.check_opened(machine_id);
                 self.maintain_sockets(machine_id, true);

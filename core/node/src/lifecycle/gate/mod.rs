@@ -1,0 +1,266 @@
+//! Decides which connections reach the node, and when another cluster puts the node in quarantine.
+//!
+//! The dialer sends its [`Handshake`], and the other end responds with its own. If the [`Verdict`] on the response
+//! permits it, the dialer makes the connection its link, and its node sends `Hello`. The other end handles that `Hello`
+//! as its [`Route`](super::Route) says. The rules for a verdict are in [`verdict`].
+//!
+//! The gate only withholds connections, pauses its node, and delays proposals. So no lost, late or false message can
+//! break agreement.
+
+mod verdict;
+
+pub use verdict::{Contact, Verdict};
+
+use super::{JoinedLearner, Metadata, Probe, metadata::push_bounded};
+use crate::{
+    configuration::{address::Addresses, membership::Membership, role::ConfiguredRole},
+    ids::{ClusterId, DataDirectoryId, NodeId, Revision},
+    message::{
+        AbandonmentStage, Handshake, HandshakeDetails, MemberState, PeerAddress, Quarantine, Relation, Report,
+        ReportedRole,
+    },
+    node::Node,
+    service::Service,
+    time::{Nanos, unix_time::UnixTime},
+};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+
+const UNLINKED_PEERS_MAX: usize = 8;
+/// A peer without a link is reported for this long after its last connection.
+const UNLINKED_PEER_MEMORY: Nanos = Nanos::secs(60);
+const LEARNERS_MAX: usize = 16;
+const REMOVED_MEMBERS_MAX: usize = 8;
+
+#[derive(Clone, Debug)]
+pub struct Gate {
+    /// After each change, the driver stores it, and passes its revision floor and its quarantine to the node.
+    pub metadata: Metadata,
+    /// Oldest first, and one for each address.
+    unlinked_peers: Vec<UnlinkedPeer>,
+    /// The roles of the members at the last observation.
+    roles: BTreeMap<NodeId, ConfiguredRole>,
+}
+
+/// A process that operators should know about, because it cannot have a link.
+#[derive(Clone, Debug)]
+struct UnlinkedPeer {
+    seen_at: UnixTime,
+    /// `None` for a quarantined member of this cluster.
+    relation: Option<Relation>,
+    handshake: Handshake,
+}
+
+impl Gate {
+    pub fn new(metadata: Metadata) -> Self {
+        Self { metadata, unlinked_peers: Vec::new(), roles: BTreeMap::new() }
+    }
+
+    /// The first message on a connection that this member has dialed to `peer`.
+    pub fn greet_member<S: Service>(&self, node: &Node<S>, peer: NodeId) -> Handshake {
+        self.handshake(node, &|id, _| id == peer).into_greeting()
+    }
+
+    /// The first message of a [`Probe`].
+    pub fn greet_address<S: Service>(&self, node: &Node<S>, address: &str) -> Handshake {
+        self.handshake(node, &|_, addresses| addresses.peer.as_deref() == Some(address)).into_greeting()
+    }
+
+    /// The response to a caller, whether it is admitted or not.
+    pub fn respond<S: Service>(&self, node: &Node<S>, caller: &Handshake) -> Option<Handshake> {
+        let own = self.handshake(node, &|_, addresses| addresses.shares_peer_with(&caller.addresses));
+        let is_same_cluster = own.cluster == caller.cluster;
+        let details = HandshakeDetails {
+            is_starting: false,
+            extended_successor: self.extended_successor(node),
+            former_peers: if is_same_cluster { self.metadata.former_peers.clone() } else { Vec::new() },
+            abandonments: self.metadata.abandonments.clone(),
+        };
+        Handshake { details: Some(Box::new(details)), ..own }.into_response_to(caller)
+    }
+
+    /// A second handshake, which the dialer sends before its `Hello`. A greeting has no details, so the other end would
+    /// otherwise not learn of an abandoned takeover before it counts the dialer's vote.
+    pub fn follow_up<S: Service>(&self, node: &Node<S>, response: &Handshake) -> Option<Handshake> {
+        if response.details.is_none() || self.metadata.abandonments.is_empty() {
+            return None;
+        }
+        self.respond(node, &response.clone().into_greeting())
+    }
+
+    fn handshake<S: Service>(&self, node: &Node<S>, is_receiver: &dyn Fn(NodeId, &Addresses) -> bool) -> Handshake {
+        let Report { status, forks, .. } = node.report();
+        let mut voters = node.membership().voters;
+        let own = voters.remove(&status.node).filter(|_| node.votes()).map(|disk| disk.addresses);
+        let is_bootstrapped = node.is_bootstrap_complete();
+        let voters = voters.into_iter().map(|(id, disk)| (id, disk.nonce, disk.addresses));
+        // An empty member must not serve at the address of one that a takeover has left behind either.
+        let former =
+            self.metadata.former_members.iter().map(|(id, addresses)| (*id, DataDirectoryId(0), addresses.clone()));
+        let expected = voters.chain(former).find(|(id, _, addresses)| is_bootstrapped && is_receiver(*id, addresses));
+        Handshake {
+            node: status.node,
+            addresses: own.or_else(|| self.metadata.addresses.get(&status.node).cloned()).unwrap_or_default(),
+            cluster: status.cluster,
+            ancestry: self.metadata.ancestry.clone(),
+            state: match self.metadata.quarantine.as_ref().or(node.quarantine()) {
+                Some(Quarantine::TakenOver(_)) => MemberState::TakenOver,
+                Some(_) => MemberState::Quarantined,
+                None if !node.votes() => MemberState::Learner,
+                None if is_bootstrapped => MemberState::Voter,
+                None => MemberState::Bootstrapping,
+            },
+            leader: status.leader.filter(|leader| status.reachable.contains(leader)),
+            revision: status.revision,
+            last: status.last_index,
+            forks: forks.into_iter().collect(),
+            expected,
+            details: None,
+        }
+    }
+
+    /// The current value of [`HandshakeDetails::extended_successor`].
+    fn extended_successor<S: Service>(&self, node: &Node<S>) -> Option<ClusterId> {
+        let is_successor = !self.metadata.ancestry.ancestors.is_empty();
+        let has_added_voter = is_successor && node.configuration().spec().voters().len() > 1;
+        node.status().cluster.filter(|_| has_added_voter).or(self.metadata.extended_successor)
+    }
+
+    /// The addresses to probe, in addition to dialing the members. The result changes with the metadata, and with the
+    /// links to learners.
+    pub fn probes<S: Service>(&self, node: &Node<S>) -> Vec<Probe> {
+        let members = node.addresses();
+        if let Some(Quarantine::TakenOver(_)) = self.metadata.quarantine {
+            // Find out whether the other members have abandoned the takeover.
+            let others = members.iter().filter(|(id, _)| **id != node.id());
+            return others.filter_map(|(_, addresses)| PeerAddress::of(addresses)).map(Probe::frequent).collect();
+        }
+        if self.metadata.quarantine.is_some() || node.quarantine().is_some() {
+            return Vec::new();
+        }
+        // An absent learner may have taken this cluster over.
+        let absent_learners = self.metadata.learners.iter().filter(|(id, _)| !node.is_linked(**id));
+        let learners = absent_learners.map(|(_, JoinedLearner { peer, is_reserved })| {
+            if *is_reserved { Probe::frequent(peer.clone()) } else { Probe::occasional(peer.clone()) }
+        });
+        // The old cluster, or another successor of it, may run at the addresses that a takeover has left behind.
+        let left_behind = self.metadata.former_members.values().filter_map(PeerAddress::of).map(Probe::frequent);
+        // A response has no effect until this member has a cluster id, and the next occasional probe would come late.
+        let has_cluster_id = node.status().cluster.is_some();
+        let former_peers = self.metadata.former_peers.iter().filter(|_| has_cluster_id).cloned().map(Probe::occasional);
+
+        let own = self.metadata.addresses.get(&node.id());
+        let mut probes: Vec<Probe> = Vec::new();
+        for probe in learners.chain(left_behind).chain(former_peers) {
+            let address = &probe.peer.address;
+            let is_member = members.values().chain(own).any(|member| member.peer.as_ref() == Some(address));
+            if !is_member && probes.iter().all(|known| known.peer.address != *address) {
+                probes.push(probe);
+            }
+        }
+        probes
+    }
+
+    /// Tracks the node's membership. Call it when the members change, and at least once a second.
+    ///
+    /// Returns a link to close: a member with an empty data directory that is rejected repeats its handshake, because
+    /// the other cluster may have bootstrapped meanwhile.
+    pub fn observe<S: Service>(&mut self, node: &Node<S>, now: UnixTime) -> Option<NodeId> {
+        self.unlinked_peers.retain(|peer| now.since(peer.seen_at) < UNLINKED_PEER_MEMORY);
+        let Report { status, rejection, .. } = node.report();
+        // A learner passes through old epochs, and is not among the members.
+        if node.votes() && status.cluster.is_some() {
+            self.observe_members(node);
+            self.observe_learners(&node.membership());
+        }
+        self.metadata.extended_successor = self.extended_successor(node);
+        // Version 1.0.0-rc.3 has stored a quarantine without this revision.
+        if let Some(Quarantine::TakenOver(other)) = &self.metadata.quarantine
+            && self.metadata.other_cluster_revision == Revision(0)
+        {
+            self.metadata.other_cluster_revision = verdict::revision_above(other, node, now);
+        }
+        let metadata = &mut self.metadata;
+        metadata.cluster = status.cluster;
+        // Version 1.0.0-rc.3 has stored only the former members.
+        if metadata.former_peers.is_empty() {
+            metadata.former_peers = metadata.former_members.values().filter_map(PeerAddress::of).collect();
+        }
+        if status.members.len() > metadata.former_members.len() {
+            metadata.former_members.clear();
+            metadata.former_roles.clear();
+        }
+        for abandonment in &mut metadata.abandonments {
+            if status.revision >= abandonment.revision_floor {
+                abandonment.stage = AbandonmentStage::RevisionRaised;
+            }
+        }
+        let is_empty = status.cluster.is_none() && status.role == ReportedRole::Bootstrapping;
+        rejection.filter(|_| is_empty).map(|(peer, _)| peer)
+    }
+
+    fn observe_members<S: Service>(&mut self, node: &Node<S>) {
+        let members = node.configuration().members();
+        let is_admitted = members.len() == 1 || members.iter().any(|id| *id != node.id() && node.is_linked(*id));
+        let metadata = &mut self.metadata;
+        if is_admitted {
+            metadata.addresses_before_move = None;
+        }
+        let previous_members = core::mem::replace(&mut metadata.addresses, node.addresses());
+        metadata.are_addresses_logged |= node.are_addresses_logged();
+        for (id, previous) in previous_members {
+            if let Some(current) = metadata.addresses.get_mut(&id) {
+                // With etcd's flags, only a connected member tells its client addresses.
+                current.client = current.client.take().or(previous.client);
+                if current.client_urls.is_empty() && current.name == previous.name {
+                    current.client_urls = previous.client_urls;
+                }
+            } else if let Some(role) = self.roles.get(&id) {
+                push_bounded(&mut metadata.removed_members, (previous, *role), REMOVED_MEMBERS_MAX);
+            }
+        }
+        let members = &metadata.addresses;
+        metadata
+            .removed_members
+            .retain(|(removed, _)| !members.values().any(|member| member.shares_peer_with(removed)));
+        self.roles = members.keys().map(|id| (*id, node.configuration().role(*id))).collect();
+    }
+
+    fn observe_learners(&mut self, membership: &Membership) {
+        let learners = &mut self.metadata.learners;
+        for (id, learner) in &membership.learners {
+            // The operator's reservation is more trustworthy than the address that the learner announces.
+            let reservation = membership.reservations.get(id);
+            let addresses = reservation.map_or(&learner.addresses, |reservation| &reservation.addresses);
+            if let Some(peer) = PeerAddress::of(addresses)
+                && (learners.len() < LEARNERS_MAX || reservation.is_some())
+            {
+                learners.insert(*id, JoinedLearner { peer, is_reserved: reservation.is_some() });
+            }
+        }
+        learners.retain(|id, JoinedLearner { peer, is_reserved }| {
+            let has_address = |addresses: &Addresses| addresses.peer.as_ref() == Some(&peer.address);
+            match membership.reservations.get(id) {
+                Some(reservation) => {
+                    *is_reserved = true;
+                    has_address(&reservation.addresses)
+                }
+                None => !*is_reserved && !membership.voters.values().any(|voter| has_address(&voter.addresses)),
+            }
+        });
+    }
+
+    /// Adds what only the gate knows to the node's report.
+    pub fn complete_report(&self, report: &mut Report) {
+        report.removed_members.clone_from(&self.metadata.removed_members);
+        for UnlinkedPeer { relation, handshake, .. } in &self.unlinked_peers {
+            if let Some(relation) = relation {
+                report.foreign_members.push((*relation, handshake.clone()));
+            } else if let Some(client) = &handshake.addresses.client
+                && report.status.members.contains(&handshake.node)
+            {
+                // With etcd's flags, this is the only way for `ios doctor` to find a member that never had a link.
+                report.client_addresses.entry(handshake.node).or_insert_with(|| client.clone());
+            }
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Raises the revision after an operator has [abandoned](crate::message::Abandonment) a takeover.
+//!
+//! The abandoned cluster has issued revisions far above those of the remaining cluster, and clients may have used them
+//! as fencing tokens. So the remaining cluster must continue above them. While its revision is below the *floor*, its
+//! leader proposes no client request. It proposes one batch of its own instead, which raises the revision to the
+//! leader's clock and compacts the history. Watches from earlier revisions then fail, and their clients start over.
+//!
+//! # Why it is safe
+//! - *Agreement.* The batch holds ordinary requests, which every version executes in the same way. The floor decides
+//!   only what a leader proposes.
+//! - *Crashes.* The driver stores the floor, and passes it in at every start. The floor is reached only once the batch
+//!   is executed, so a leader that has crashed before that, or the next leader, proposes it again.
+//! - *Repeats and competing leaders.* A second batch only raises the revision further.
+//! - *Order.* Client requests wait until the batch is executed, and not only until it is proposed. Otherwise a later
+//!   index could be chosen while the batch itself is lost in a change of leader.
+//! - *Lost messages.* A member learns of the floor in the handshake that precedes a link. So a leader knows the floor
+//!   before it counts a vote of a member that was resumed.
+
+use super::Node;
+use crate::{
+    ids::Revision,
+    replica::flow::RevisionRaise,
+    service::{Service, origin::first_number_from_clock},
+};
+
+impl<S: Service> Node<S> {
+    /// Tells the replica which batch it must propose before any client request, or that none is needed any more.
+    #[cold]
+    pub(super) fn enforce_revision_floor(&mut self, floor: Revision) {
+        let target = first_number_from_clock(floor.0, self.clocks.unix_ns).map_or(floor, Revision);
+        let requests =
+            if self.machine.revision() < floor { self.machine.service().requests_to_skip_to(target) } else { None };
+        if requests.is_none() {
+            self.revision_floor = None;
+        }
+        let origin = self.origin();
+        self.replica.revision_raise = requests.map(|(caller, requests)| RevisionRaise { origin, caller, requests });
+    }
+}
