@@ -1,5 +1,6 @@
 //! Tests the binary when it is started under the name `etcd`, in which case it accepts etcd's flags.
 
+mod disasters;
 mod flags;
 
 use crate::fixture::{
@@ -28,18 +29,18 @@ const CLIENT_TLS: &str = "--cacert ca --cert cert --cert-key key";
 const STARTING_LOG_TEXT: &str = "\"starting\"";
 const READY_LOG_TEXT: &str = "ready to serve client requests";
 
-/// Three hosts on which a test starts members. They share one certificate for both clients and peers. Each member also
+/// Four hosts on which a test starts members. They share one certificate for both clients and peers. Each member also
 /// serves clients without TLS, at [`Hosts::plaintext_address`].
 struct Hosts {
     root: tempfile::TempDir,
-    hosts: [Ipv4Addr; 3],
+    hosts: [Ipv4Addr; 4],
     variables: &'static [(&'static str, &'static str)],
 }
 
 impl Hosts {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
-        let hosts = [(); 3].map(|()| unique_loopback_address());
+        let hosts = [(); 4].map(|()| unique_loopback_address());
         write_certificates(root.path(), hosts.map(|host| host.to_string()).into());
         Self { root, hosts, variables: &[] }
     }
@@ -133,7 +134,7 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for member in (0..3).filter(|_| std::thread::panicking()) {
+        for member in (0..self.hosts.len()).filter(|_| std::thread::panicking()) {
             let log = fs::read_to_string(self.path(&format!("m{member}.log"))).unwrap_or_default();
             log.lines().skip(log.lines().count().saturating_sub(15)).for_each(|line| eprintln!("m{member}: {line}"));
         }
