@@ -5,6 +5,7 @@
 //! no-op    00
 //! change   03  level u8  the next configuration, in postcard
 //! start    04  time of day u64, in nanoseconds since 1970
+//!          06  time of day u64  first revision u64                       needs feature level 2
 //! client   02  log time u64  count u32  view u64+u8  base index u64  time of day u64, in ms  (caller? command)*
 //! capacity 05  the header of a client batch without commands  the capacities of the voters, in postcard
 //! caller   04  length u8  the caller of all commands up to the next caller record
@@ -107,6 +108,7 @@ const CLIENT: u8 = 2;
 const CHANGE: u8 = 3;
 const START: u8 = 4;
 const CAPACITIES: u8 = 5;
+const START_WITH_NUMBER: u8 = 6;
 // The first byte of a command, or of a caller record.
 const REGISTER: u8 = 0;
 const REQUEST: u8 = 1;
@@ -167,6 +169,16 @@ impl<P> Command<P> {
     }
 }
 
+/// The content of a *start entry*, the batch that starts a restored cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StartEntry {
+    /// The leader's time of day, in nanoseconds since 1970.
+    pub unix_ns: u64,
+    /// The number at which revisions and ids start. If it is `None`, the number is derived from `unix_ns` with
+    /// the [long clock](crate::backup::RevisionClock::Long). Version 1.0.0-rc.3 can read only such an entry.
+    pub first: Option<u64>,
+}
+
 impl Batch {
     /// The no-op. It fills a gap in the log: an index at which no other batch can have been chosen.
     pub fn noop() -> Self {
@@ -180,9 +192,14 @@ impl Batch {
         Self::from_validated_bytes(postcard::to_extend(change, head).expect("a configuration encodes").into())
     }
 
-    /// The entry that starts a restored cluster. `unix_ns` is the leader's time of day.
-    pub fn start(unix_ns: u64) -> Self {
-        Self::from_validated_bytes([&[START][..], &unix_ns.to_le_bytes()].concat().into())
+    /// The entry that starts a restored cluster.
+    pub fn start(entry: StartEntry) -> Self {
+        let mut bytes = Vec::from([if entry.first.is_some() { START_WITH_NUMBER } else { START }]);
+        bytes.extend(entry.unix_ns.to_le_bytes());
+        if let Some(first) = entry.first {
+            bytes.extend(first.to_le_bytes());
+        }
+        Self::from_validated_bytes(bytes.into())
     }
 
     /// A tick that also sets the [capacities](crate::configuration::capacity) of the voters.
@@ -197,9 +214,9 @@ impl Batch {
         if self.bytes()[0] == CAPACITIES { Capacities::decode(&self.bytes()[HEADER_LEN..]) } else { None }
     }
 
-    /// The time of day in a start entry; `None` for other batches.
-    pub fn as_start(&self) -> Option<u64> {
-        if self.bytes()[0] == START { read_u64(self.bytes(), 1) } else { None }
+    /// The content of a start entry; `None` for other batches.
+    pub fn as_start(&self) -> Option<StartEntry> {
+        read_start(self.bytes())
     }
 
     /// Whether the batch is a configuration change.
@@ -213,6 +230,7 @@ impl Batch {
     pub fn feature_level(&self) -> u32 {
         match self.bytes()[0] {
             CHANGE => u32::from(self.bytes()[1]),
+            START_WITH_NUMBER => feature_level::SHORT_REVISIONS_FEATURE_LEVEL,
             _ => feature_level::FIRST_FEATURE_LEVEL,
         }
     }
@@ -272,7 +290,7 @@ impl Batch {
     pub fn timestamp(&self) -> Option<Timestamp> {
         let u64_at = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
         match self.bytes()[0] {
-            NOOP | CHANGE | START => None,
+            NOOP | CHANGE | START | START_WITH_NUMBER => None,
             _ => {
                 let wall_clock_time = UnixTime(u64_at(WALL_CLOCK_TIME_OFFSET) & !CLOCK_STEPPED_BIT);
                 let has_clock_stepped = u64_at(WALL_CLOCK_TIME_OFFSET) & CLOCK_STEPPED_BIT != 0;
@@ -487,7 +505,7 @@ fn digest_of(bytes: &[u8]) -> Digest {
 fn is_valid_batch(bytes: &[u8]) -> bool {
     match bytes.first() {
         Some(&NOOP) => bytes.len() == 1,
-        Some(&START) => bytes.len() == 1 + 8,
+        Some(&(START | START_WITH_NUMBER)) => read_start(bytes).is_some(),
         Some(&CHANGE) => read_change(bytes).is_some(),
         Some(&CAPACITIES) => bytes.get(HEADER_LEN..).and_then(Capacities::decode).is_some(),
         Some(&CLIENT) => {
@@ -497,6 +515,19 @@ fn is_valid_batch(bytes: &[u8]) -> bool {
         }
         _ => false,
     }
+}
+
+/// The content of a start entry, if `bytes` are exactly one valid start entry.
+fn read_start(bytes: &[u8]) -> Option<StartEntry> {
+    let first = match bytes {
+        [START, fields @ ..] if fields.len() == 8 => None,
+        [START_WITH_NUMBER, fields @ ..] if fields.len() == 16 => {
+            // No clock gives a number this large. The bound keeps the counters that start there far from overflow.
+            Some(read_u64(fields, 8).filter(|first| *first < 1 << 53)?)
+        }
+        _ => return None,
+    };
+    Some(StartEntry { unix_ns: read_u64(bytes, 1)?, first })
 }
 
 /// The content of a change, if `bytes` are exactly one valid change.

@@ -43,6 +43,7 @@ mod opening;
 pub mod overview;
 mod protobuf;
 mod recent;
+mod revisions;
 mod seam;
 mod server;
 mod slow;
@@ -66,10 +67,9 @@ pub use links::joining::request_memberships;
 pub use local_reads::LocalReads;
 pub use observer::Observer;
 pub use open_files::raise_file_limit;
+pub use revisions::{clock_warning, long_revisions_warning};
 pub use seam::{Diagnostics, MemberStatus, NodeStatus};
-pub use server::{
-    ClientPorts, ClientThread, Extension, NewGateway, Server, ServerConfig, ServerError, Stopper, clock_warning,
-};
+pub use server::{ClientPorts, ClientThread, Extension, NewGateway, Server, ServerConfig, ServerError, Stopper};
 pub use usage::{PayloadDescriber, Summary};
 
 /// The version of this build.

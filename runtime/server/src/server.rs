@@ -21,13 +21,13 @@ use crate::{
     open_files,
     opening::{self, StartupServer},
     overview::{DoctorFn, OverviewCollector},
+    revisions::clock_warning,
     slow::SlowLog,
     source::EventSource,
     usage::PayloadDescriber,
 };
 use iosdb_core::{
-    Addresses, Configuration, ConfigurationSpec, Node, NodeConfig, NodeId, OpenError, Options, Time, UnixTime,
-    backup::{Origin, first_number_from_clock},
+    Addresses, Configuration, ConfigurationSpec, Node, NodeConfig, NodeId, OpenError, Options, Time,
     lifecycle::Metadata,
     message::{ListenerKind, ListenerReport},
     recover::identity_in,
@@ -35,7 +35,7 @@ use iosdb_core::{
 };
 use iosdb_net::{
     BoundSocket, ListenError, Listener, Port, Scheme, Timer,
-    clock::{Clock, unix_ns},
+    clock::Clock,
     random,
     tls::{Certificates, Plaintext, TlsFileError, TlsMode, TlsSettings},
 };
@@ -381,8 +381,10 @@ fn open<S: Service + Send>(
     let slow_log = SlowLog::new(config.options.slow_request, payload_describer);
     let stop = stop.clone();
     let overview = OverviewCollector::new(doctor);
-    let gate = GateDriver::start(directory.directory_handle().clone(), metadata, Directory::is_joining(&config.data))
-        .map_err(system_error("start a thread"))?;
+    let is_joining = Directory::is_joining(&config.data);
+    let gate =
+        GateDriver::start(directory.directory_handle().clone(), metadata, is_joining, config.extension.is_some())
+            .map_err(system_error("start a thread"))?;
     let resources =
         Resources { gate, event_log, clock, poll, timer, disk, stop, event_logger, slow_log, host_info, overview };
     Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker, metrics))
@@ -663,20 +665,6 @@ fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Confi
              and change it with `ios member set`"
         );
     }
-}
-
-/// Returns a warning if this machine's clock is unsuitable for deriving the first revision of a restored cluster.
-pub fn clock_warning(origin: Origin) -> Option<String> {
-    let Origin::Waiting { highest } = origin else { return None };
-    let now = unix_ns();
-    first_number_from_clock(highest, now).is_none().then(|| {
-        format!(
-            "the clock of this machine shows {:.0}, which is wrong, or behind the revisions of the backup. New \
-             revisions still continue above the backup, but may repeat those of another restore. Check the clock \
-             before the cluster starts",
-            UnixTime::from_nanos(now)
-        )
-    })
 }
 
 pub(crate) fn system_error(operation: &'static str) -> impl FnOnce(io::Error) -> ServerError {

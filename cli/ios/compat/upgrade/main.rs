@@ -13,7 +13,7 @@ mod cluster;
 use clients::{Clients, send_etcd_transaction, use_leases_and_locks};
 use cluster::Cluster;
 use fixture::IOS;
-use iosdb_core::NEWEST_FEATURE_LEVEL;
+use iosdb_core::{NEWEST_FEATURE_LEVEL, backup::LONG_REVISION_MIN};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -122,4 +122,64 @@ fn a_backup_of_the_old_version_is_restored() {
     restored.ios(new, &format!("lease revoke {}", restored.ios(new, "lease ls -o simple")));
     assert_eq!(restored.try_ios(new, "exists app/leased").0, 3);
     restored.stop();
+}
+
+/// Restores `backup` for three members, and starts each with its entry of `binaries`.
+fn restore(backup: &Path, binaries: [&Path; 3]) -> Cluster {
+    let mut cluster = Cluster::new(binaries[0]);
+    for (id, binary) in (0..3).zip(binaries) {
+        cluster.ios(binary, &format!("restore {} --id {id} --data n{id}", backup.display()));
+        cluster.members.get_mut(id).binary = binary.to_owned();
+    }
+    cluster.start(binaries[0]);
+    cluster
+}
+
+fn revision_of_write(cluster: &Cluster) -> u64 {
+    let reply: serde_json::Value = serde_json::from_str(&cluster.ios(IOS.as_ref(), "put app/a 1 -o json")).unwrap();
+    reply["revision"].as_u64().unwrap()
+}
+
+fn restart_all(cluster: &mut Cluster, binary: &Path) {
+    for id in 0..3 {
+        let member = cluster.members.get_mut(id);
+        assert!(member.stop().unwrap().success(), "{}", member.log());
+        member.binary = binary.to_owned();
+    }
+    cluster.start(binary);
+}
+
+#[test]
+fn a_restored_cluster_has_short_revisions_unless_an_old_member_starts_it() {
+    let old = &old_binary();
+    let new = Path::new(IOS);
+    let original = start_old_cluster(old);
+    original.ios(old, "backup ios.backup");
+    let backup = original.path("ios.backup");
+
+    // Both versions replay the start entry of a cluster with an old member in the same way.
+    for binaries in [[old, old, old], [new, new, old]] {
+        let mut cluster = restore(&backup, binaries);
+        let first_revision = revision_of_write(&cluster);
+        assert!(first_revision > LONG_REVISION_MIN);
+        for (binary, writes) in [(new, 1), (old, 2)] {
+            restart_all(&mut cluster, binary);
+            assert_eq!(revision_of_write(&cluster), first_revision + writes);
+        }
+        cluster.stop();
+    }
+
+    let mut cluster = restore(&backup, [new; 3]);
+    let short_revision = revision_of_write(&cluster);
+    assert!(short_revision < LONG_REVISION_MIN);
+    // The old binary rejects the directory, and leaves it intact. A backup is the way to roll back.
+    assert!(cluster.members.get_mut(0).stop().unwrap().success());
+    let (code, text) = cluster.try_ios(old, "serve --id 0 --data n0");
+    assert!(code == 2 && text.contains("level 2"), "{text}");
+    cluster.members.get_mut(0).start(&[], &[]).unwrap();
+    cluster.ios(new, "health --wait");
+    cluster.ios(new, "backup ios.backup");
+    let rolled_back = restore(&cluster.path("ios.backup"), [old; 3]);
+    assert!(revision_of_write(&rolled_back) > short_revision);
+    [rolled_back, cluster, original].into_iter().for_each(Cluster::stop);
 }

@@ -84,6 +84,11 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         ));
     }
     warn_if_clock_is_wrong(origin, &head);
+    if let Origin::Waiting { highest } = origin
+        && let Some(warning) = iosdb_server::long_revisions_warning(highest)
+    {
+        print_notice(format_args!("warning: {warning}"));
+    }
     if config.members.len() > 1 {
         // All members must restore the same state. A relative `--at`, or the newest state of a growing archive, would
         // select a later state when the next member is restored. So the notice names an absolute time or a revision.

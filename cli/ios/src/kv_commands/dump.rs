@@ -331,6 +331,9 @@ fn raise_revision(store: &Store, revision: Revision, scope: &[u8]) -> Result<Rev
         return Ok(current);
     }
     if scope.is_empty() {
+        if let Some(warning) = iosdb_server::long_revisions_warning(revision.0) {
+            print_notice(format_args!("warning: {warning}"));
+        }
         match store.execute(Operation::RaiseRevision { revision }).map_err(CommandError::from) {
             Err(error) if error.is_denial() => {}
             result => return Ok(result?.revision),

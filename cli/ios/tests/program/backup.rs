@@ -9,6 +9,7 @@ use crate::{
     },
     locking::RunningCommand,
 };
+use iosdb_core::backup::LONG_REVISION_MIN;
 use rustix::{
     process::{Pid, Signal, kill_process},
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
@@ -91,7 +92,7 @@ fn restored_cluster_continues_above_old_revisions_and_tokens() {
         ios(&new_cluster, &["watch", "--from", &token_before_backup.to_string()]);
     assert!(exit_code != 0 && stderr.contains("compacted"), "{stderr}");
     let first_new_token = next_fencing_token(&new_cluster);
-    assert!(first_new_token > last_old_token + (1 << 32) && first_new_token < 1 << 53, "{first_new_token}");
+    assert!(first_new_token > last_old_token + (1 << 32) && first_new_token < LONG_REVISION_MIN, "{first_new_token}");
     let clusters = [&old_cluster, &new_cluster].map(|cluster| cluster.status(0).unwrap().cluster.unwrap());
     assert_ne!(clusters[0], clusters[1]);
 }
@@ -139,7 +140,10 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
     let mut last = token_and_lease_id(&old_cluster);
     let mut assert_increased = |cluster: &Cluster| {
         let next = token_and_lease_id(cluster);
-        assert!((0..2).all(|kind| next[kind] > last[kind] && next[kind] < 1 << 53), "{next:?} after {last:?}");
+        assert!(
+            (0..2).all(|kind| next[kind] > last[kind] && next[kind] < LONG_REVISION_MIN),
+            "{next:?} after {last:?}"
+        );
         last = token_and_lease_id(cluster);
     };
     // The cluster `standby` is restored first but started last. Its first revision must depend on the time of its

@@ -1,10 +1,12 @@
 //! Feature levels. A cluster's feature level limits which entries its log may hold, so that members can be upgraded one
-//! by one. So far there is one level. A release that adds an entry which older binaries cannot execute adds the next
-//! one.
+//! by one. A release that adds an entry which older binaries cannot execute adds the next level.
 //!
 //! Each member announces in its `Hello` the highest level that its binary supports. A
 //! [change](crate::configuration::Change) that carries a new level raises the cluster's level permanently. The leader
 //! proposes it only if every member known to the leader supports that level. Until then each member can be downgraded.
+//!
+//! The entry that starts a [restored](crate::node::backup) cluster is the one exception, because no operator can raise
+//! the level before it. The leader uses the newer form of that entry if every member known to the leader supports it.
 //!
 //! # Why an older binary does no harm
 //! - *On the wire*, an older binary ignores an entry of a higher level, or cannot read it and closes the link. So the
@@ -17,8 +19,10 @@
 
 /// The feature level at which a new or restored cluster starts.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
+/// The feature level that adds the [start entry](crate::backup::StartEntry) with a number.
+pub const SHORT_REVISIONS_FEATURE_LEVEL: u32 = 2;
 /// The highest feature level that this binary supports.
-pub const NEWEST_FEATURE_LEVEL: u32 = 1;
+pub const NEWEST_FEATURE_LEVEL: u32 = SHORT_REVISIONS_FEATURE_LEVEL;
 /// A feature level that adds nothing. The simulator gives a node this level in its [`Options`](crate::Options) to
 /// imitate the next release. A real cluster must not use it, because that release will give the number a meaning.
 pub const SYNTHETIC_FEATURE_LEVEL: u32 = NEWEST_FEATURE_LEVEL + 1;

@@ -8,7 +8,7 @@ use crate::{
         Abandonment, AbandonmentStage, Ancestry, Handshake, HandshakeDetails, MemberState, PeerAddress, Quarantine,
         tagged,
     },
-    service::origin::first_restored_number,
+    service::origin::{LONG_REVISION_MIN, first_restored_number},
     time::{Nanos, unix_time::UnixTime},
 };
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
@@ -224,22 +224,35 @@ impl Metadata {
     }
 
     /// Abandons `cluster`, which need not have put this member in quarantine. It must have stopped serving by `now`.
-    pub fn abandon(&mut self, cluster: ClusterId, now: UnixTime) {
+    ///
+    /// `highest_known` is a revision of that cluster, or 0 if the caller knows none. It shows from which
+    /// [clock](crate::backup::RevisionClock) that cluster has taken its revisions.
+    pub fn abandon(&mut self, cluster: ClusterId, highest_known: Revision, now: UnixTime) {
+        let highest_known = highest_known.min(Abandonment::FLOOR_MAX);
+        let revision_floor =
+            Revision(first_restored_number(highest_known.0, now.as_nanos())).min(Abandonment::FLOOR_MAX);
         if let Some(Quarantine::TakenOver(other)) = &self.quarantine
             && other.cluster == Some(cluster)
         {
+            self.other_cluster_revision = self.other_cluster_revision.max(revision_floor);
             return self.resume();
         }
         self.dismissed = Some(cluster);
-        let revision_floor = Revision(first_restored_number(0, now.as_nanos())).min(Abandonment::FLOOR_MAX);
         self.record_abandonment(Abandonment { cluster, revision_floor, stage: AbandonmentStage::ThisMemberResumed });
     }
 
     /// Adds an abandonment, or advances its stage. A known one keeps its floor, so that a member which is resumed
-    /// later does not make the cluster raise its revision again.
+    /// later does not make the cluster raise its revision again. However, a floor from the short clock gives way to one
+    /// from the long clock, which shows that the abandoned cluster had long revisions.
     pub(super) fn record_abandonment(&mut self, abandonment: Abandonment) {
+        let is_long = |abandonment: &Abandonment| abandonment.revision_floor.0 >= LONG_REVISION_MIN;
         match self.abandonments.iter_mut().find(|known| known.cluster == abandonment.cluster) {
-            Some(known) => known.stage = known.stage.max(abandonment.stage),
+            Some(known) => {
+                if is_long(&abandonment) && !is_long(known) {
+                    known.revision_floor = abandonment.revision_floor;
+                }
+                known.stage = known.stage.max(abandonment.stage);
+            }
             None => push_bounded(&mut self.abandonments, abandonment, HandshakeDetails::ABANDONMENTS_MAX),
         }
     }

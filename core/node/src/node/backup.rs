@@ -2,7 +2,7 @@
 //!
 //! To restore a backup, every initial member of the new cluster formats its data directory with that state. Then the
 //! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start entry*,
-//! which carries the leader's wall-clock time. [`first_restored_number`] turns that time into the number at which new
+//! which carries the leader's wall-clock time. A [`RevisionClock`] turns that time into the number at which new
 //! revisions, lease ids and session ids begin.
 //!
 //! # Why it is safe
@@ -15,9 +15,13 @@
 //! - *No request before the start entry.* A leader proposes client requests only after it has executed a start entry,
 //!   and no member serves reads or watches until it has executed one. So no client is told that a revision or id of
 //!   the old cluster is the current one.
-//! - *No revision or id is issued twice.* A restored cluster starts counting at the Unix time in microseconds, and on
-//!   average issues fewer than one number per microsecond. So a later restore starts above all numbers issued so far.
-//!   This relies on the clock of the first leader.
+//! - *No revision or id is issued twice.* A restored cluster starts counting at a reading of the clock, and on
+//!   average issues fewer than one number per tick. So a later restore starts above all numbers issued so far. This
+//!   relies on the clock of the first leader.
+//! - *Members of two versions agree.* A [`StartEntry`] has two forms, and each has a fixed meaning. Competing leaders
+//!   may propose different forms, and again only the first in the log takes effect. The newer form has a
+//!   [feature level](crate::configuration::feature_level), so a binary that cannot read it never gets past it, and
+//!   never opens a directory that holds it. A leader that knows of such a binary proposes the older form.
 //! - *No old client state remains.* Old sessions are closed, and old leases have new ids. Watches and reads of old
 //!   revisions are rejected as compacted, because the changes after the backup are unknown.
 
@@ -34,7 +38,11 @@ use crate::{
     },
 };
 
-pub use crate::service::origin::{Origin, RESTORE_GAP, RestoredLeases, first_number_from_clock, first_restored_number};
+pub use crate::batch::StartEntry;
+pub use crate::service::origin::{
+    LONG_REVISION_MIN, Origin, RESTORE_GAP, RestoredLeases, RevisionClock, first_number_from_clock,
+    first_restored_number,
+};
 
 /// Formats a data directory with the state of a backup. Yields the disk operations in order; each must be durable
 /// before the next. The last one writes the directory's [`Identity`].

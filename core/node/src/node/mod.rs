@@ -117,8 +117,8 @@ pub enum OpenError {
     Configuration,
     /// The cluster's feature level (the version of its log format) is higher than the node's options permit.
     #[error(
-        "this data directory has level {0} for good, because its cluster was upgraded; run a version of \
-         Ios that supports this level"
+        "this data directory permanently has level {0}, because a later version has upgraded or restored its \
+         cluster; run a version of Ios that supports this level"
     )]
     FeatureLevel(u32),
     #[error("the data of this member does not fit into the memory of its machine or container. Raise that limit")]
@@ -914,8 +914,8 @@ impl<S: Service> Node<S> {
             if !self.replica.wants_to_open_window() || self.wants_to_execute() {
                 break;
             }
-            if self.origin().is_waiting() {
-                return self.replica.schedule_start_batch(Batch::start(self.clocks.unix_ns));
+            if let Origin::Waiting { highest } = self.origin() {
+                return self.replica.schedule_start_batch(highest, self.clocks.unix_ns);
             }
             let log_time = self.machine.log_time();
             self.replica.adopt_capacities(self.machine.capacities().clone());

@@ -20,13 +20,17 @@ use super::Node;
 use crate::{
     ids::Revision,
     replica::flow::RevisionRaise,
-    service::{Service, origin::first_number_from_clock},
+    service::{
+        Service,
+        origin::{first_number_from_clock, floor_for_revision},
+    },
 };
 
 impl<S: Service> Node<S> {
     /// Tells the replica which batch it must propose before any client request, or that none is needed any more.
     #[cold]
     pub(super) fn enforce_revision_floor(&mut self, floor: Revision) {
+        let floor = floor_for_revision(floor, self.machine.revision());
         let target = first_number_from_clock(floor.0, self.clocks.unix_ns).map_or(floor, Revision);
         let requests =
             if self.machine.revision() < floor { self.machine.service().requests_to_skip_to(target) } else { None };

@@ -44,7 +44,7 @@ pub(crate) fn view(round: u64, node: u8) -> View {
 }
 
 fn batch(number: u64) -> Batch {
-    Batch::start(number)
+    Batch::start(crate::backup::StartEntry { unix_ns: number, first: None })
 }
 
 fn configuration() -> Configuration {

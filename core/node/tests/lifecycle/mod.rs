@@ -3,6 +3,7 @@
 
 use iosdb_core::{
     Addresses, ClusterId, DataDirectoryId, Nanos, NodeId, RamCluster, Revision, UnixTime,
+    backup::LONG_REVISION_MIN,
     lifecycle::{Contact, Gate, JoinedLearner, Metadata},
     message::{Abandonment, AbandonmentStage, Ancestry, Handshake, HandshakeDetails, MemberState, PeerAddress},
 };
@@ -229,6 +230,36 @@ fn a_successor_yields_to_its_ancestor_once_a_quorum_has_abandoned_it() {
         details_of(&mut incoming.other).abandonments = vec![abandonment_of(own_cluster, stage)];
         assert_eq!(causes_quarantine(&cluster, &incoming), yields, "{stage:?}");
     }
+}
+
+#[test]
+fn abandoning_a_successor_with_long_revisions_continues_above_them() {
+    let now = UnixTime(1_797_940_800_000);
+    let long_revision = Revision(1_797_940_000_000_000);
+    let (cluster, mut incoming) = cluster_and_successor();
+    let successor = incoming.other.cluster.unwrap();
+    incoming.now = now;
+    let floor_after_resume = |gate: &Gate| {
+        let mut metadata = gate.metadata.clone();
+        metadata.resume();
+        metadata.revision_floor().unwrap()
+    };
+    // At the first contact, the successor has not executed its start entry yet.
+    let mut gate = Gate::new(incoming.metadata.clone());
+    receive(&mut gate, &cluster, &incoming);
+    assert!(floor_after_resume(&gate).0 < LONG_REVISION_MIN);
+    incoming.other.revision = long_revision;
+    receive(&mut gate, &cluster, &IncomingHandshake { is_certified: false, ..incoming.clone() });
+    assert!(floor_after_resume(&gate).0 < LONG_REVISION_MIN, "a process without a certificate is not believed");
+    receive(&mut gate, &cluster, &incoming);
+    assert!(floor_after_resume(&gate) > long_revision);
+
+    // Without any contact, the operator repeats the command with one of the successor's revisions.
+    let mut metadata = incoming.metadata;
+    metadata.abandon(successor, Revision(7), now);
+    assert!(metadata.revision_floor().unwrap().0 < LONG_REVISION_MIN);
+    metadata.abandon(successor, long_revision, now);
+    assert!(metadata.revision_floor().unwrap() > long_revision);
 }
 
 #[test]

@@ -96,7 +96,8 @@ fn a_restored_cluster_rejects_old_sessions_and_revisions() {
     let status = leader(old).status();
     let (session, _) = old.observer.session.unwrap();
     assert!(leader(new).status().cluster.is_some_and(|id| Some(id) != status.cluster));
-    assert_eq!(leader(new).service().revision().0, UNIX_NS / 1000);
+    // 80,000 ticks for each second since the beginning of 2025.
+    assert_eq!(leader(new).service().revision().0, 13_143_707_320_320);
     // Open a new session first, so that the test would notice if it reused the id of the old one.
     let read = next_write(new, Operation::Range(Range { at: status.revision, ..Range::new(Keys::ALL) }));
     let ClientResponse::Written { payload, .. } = send_request(new, read) else { panic!("a read is rejected") };

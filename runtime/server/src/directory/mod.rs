@@ -31,7 +31,7 @@ pub(crate) use metadata::MetadataWriter;
 pub use owner::Owner;
 
 use iosdb_core::{
-    ClusterId, Configuration, DiskError, FileId, ReadDisk, UnixTime,
+    ClusterId, Configuration, DiskError, FileId, ReadDisk, Revision, UnixTime,
     journal::{Identity, identity_of},
     lifecycle::Metadata,
     message::Quarantine,
@@ -215,9 +215,9 @@ impl Directory {
     }
 
     /// Stores the operator's decision to [abandon](Metadata::abandon) `cluster`.
-    pub fn abandon(&self, cluster: ClusterId) -> Result<(), DirectoryError> {
+    pub fn abandon(&self, cluster: ClusterId, highest_known: Revision) -> Result<(), DirectoryError> {
         let mut metadata = self.metadata();
-        metadata.abandon(cluster, UnixTime::from_nanos(unix_ns()));
+        metadata.abandon(cluster, highest_known, UnixTime::from_nanos(unix_ns()));
         self.directory_handle.store_metadata(&metadata)
     }
 

@@ -5,6 +5,7 @@ use crate::{
     conditions::{QUARANTINED, REFUSED},
     directory::{DirectoryHandle, MetadataWriter},
     links::peers::HandshakePolicy,
+    revisions::long_revisions_warning,
 };
 use iosdb_core::{
     Input, Node, Time, UnixTime,
@@ -24,10 +25,17 @@ pub(crate) struct GateDriver {
     /// The name of the condition whose recovery procedure was logged last.
     logged_condition: Option<&'static str>,
     is_joining: bool,
+    /// Whether the warning about long revisions is still to be logged. It concerns only the clients of a gateway.
+    may_warn_about_long_revisions: bool,
 }
 
 impl GateDriver {
-    pub(crate) fn start(directory_handle: DirectoryHandle, metadata: Metadata, is_joining: bool) -> io::Result<Self> {
+    pub(crate) fn start(
+        directory_handle: DirectoryHandle,
+        metadata: Metadata,
+        is_joining: bool,
+        has_gateway: bool,
+    ) -> io::Result<Self> {
         let writer = MetadataWriter::start(directory_handle.clone())?;
         Ok(Self {
             gate: Gate::new(metadata),
@@ -36,6 +44,7 @@ impl GateDriver {
             directory_handle,
             logged_condition: None,
             is_joining,
+            may_warn_about_long_revisions: has_gateway,
         })
     }
 }
@@ -84,6 +93,11 @@ impl<S: Service> EventLoop<S> {
         let has_applied_first_entry = self.node.applied() >= self.node.in_force().first;
         if self.node.votes() && has_applied_first_entry && std::mem::take(&mut self.gate.is_joining) {
             tracing::info!("this disk is a voter now, in place of any earlier one, which may be destroyed");
+        }
+        if let Some(warning) = long_revisions_warning(self.node.status().revision.0)
+            && std::mem::take(&mut self.gate.may_warn_about_long_revisions)
+        {
+            tracing::warn!("{warning}");
         }
     }
 

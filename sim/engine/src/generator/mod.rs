@@ -729,7 +729,7 @@ pub(super) mod tests {
         "upgrades=on",
         "wall_clocks=off",
         "capacities=off",
-        "level=2",
+        "level=3",
         "users=on",
         "shared_keys=on",
         "spares=",

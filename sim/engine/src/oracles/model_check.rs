@@ -23,7 +23,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeEvent, NodeId, Output, Revision, Sequence,
     SessionId, Time, UnixTime,
-    backup::Origin,
+    backup::{Origin, RevisionClock},
     message::{Body, ClientResponse, Rejection, RequestKey},
     permissions::Action,
 };
@@ -320,8 +320,7 @@ impl ModelCheck {
             && start == index
         {
             model.start_restored(first);
-            // The first revision is the time of day in microseconds.
-            model.set_wall_clock_time(UnixTime(first / 1000), None);
+            model.set_wall_clock_time(UnixTime::from_nanos(time_of_restored_start(first)), None);
             self.restored_revision = Some(Revision(first));
         }
         if has_log_time {
@@ -488,6 +487,15 @@ fn with_readable_bytes(text: &str) -> String {
     let mut parts = text.split('[');
     let first = parts.next().unwrap_or_default().to_string();
     parts.fold(first, |text, part| text + &readable(part).unwrap_or_else(|| format!("[{part}")))
+}
+
+/// The time of day, in nanoseconds, at which a simulated restored cluster has started with the revision `first`. It is
+/// one of the results of `World::wall_clock_time`.
+pub(crate) fn time_of_restored_start(first: u64) -> u64 {
+    match RevisionClock::for_data(first) {
+        RevisionClock::Short => (first - 1 + RevisionClock::SHORT_EPOCH_TICKS) * RevisionClock::SHORT_TICK_NANOS + 1000,
+        RevisionClock::Long => first * 1000,
+    }
 }
 
 #[cfg(test)]

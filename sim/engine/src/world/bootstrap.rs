@@ -78,12 +78,15 @@ impl World {
     }
 
     /// The time of day on the machine of a member. The clocks of different machines may be weeks apart, and each
-    /// clock jumps at every restart. A restored cluster offsets its revisions by the time of day in microseconds. That
-    /// offset is always 1 more than a multiple of `RESTORE_GAP`, so that the checker can remove it from a history.
+    /// clock jumps at every restart. A restored cluster offsets its revisions by a reading of a `RevisionClock`. With
+    /// either clock, that offset is 1 more than a multiple of `RESTORE_GAP`, so that the checker can remove it from a
+    /// history.
     pub(super) fn wall_clock_time(&self, id: NodeId) -> u64 {
+        // Two ticks of the short clock take 25 microseconds.
+        const PERIOD_MICROS: u64 = 25 * RESTORE_GAP;
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
-        let gap_count = self.choose.between(418_000, 419_000, Stream::DataDirectoryId, &rng_key);
-        (gap_count * RESTORE_GAP + 1) * 1000
+        let periods = self.choose.between(16_720, 16_760, Stream::DataDirectoryId, &rng_key);
+        (periods * PERIOD_MICROS + 1) * 1000
     }
 
     /// Tells the oracles the number from which revisions and session ids continue. This happens when the first member

@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     choice::Stream,
+    oracles::model_check::time_of_restored_start,
     oracles::{Kind, health::InjectedFaults, view::is_gateway},
     outcome::Counter,
     scenario::{Delivery, EventKind, MessageKind, Override, SyncEffect, event::MessageFields},
@@ -254,7 +255,7 @@ impl World {
         let unix_ns = match node.origin() {
             Origin::Empty => wall_clock.or(wall_clock_time),
             Origin::Waiting { .. } => wall_clock_time,
-            Origin::Started { first, .. } => wall_clock.or(Some(first * 1000)),
+            Origin::Started { first, .. } => wall_clock.or(Some(time_of_restored_start(first))),
         };
         if let Some(unix_ns) = unix_ns {
             node.step(local_time, Input::TimeOfDay { unix_ns }, &mut outputs);

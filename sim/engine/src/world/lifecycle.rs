@@ -269,7 +269,7 @@ impl World {
                 false => old_service.is_some(),
             });
         process.max_feature_level =
-            if is_older { iosdb_core::NEWEST_FEATURE_LEVEL } else { iosdb_core::SYNTHETIC_FEATURE_LEVEL };
+            if is_older { iosdb_core::FIRST_FEATURE_LEVEL } else { iosdb_core::SYNTHETIC_FEATURE_LEVEL };
         let mut recovered = None;
         loop {
             let mut config = config.clone();

@@ -33,6 +33,10 @@ pub enum Recover {
         /// stopped
         #[arg(long, value_name = "CLUSTER", value_parser = parse_cluster_id)]
         abandon: Option<ClusterId>,
+        /// Any revision that the abandoned cluster has reported. Needed only if its revisions have 16 digits, as
+        /// after a takeover with version 1.0.0-rc.3
+        #[arg(long, requires = "abandon")]
+        revision: Option<u64>,
     },
     /// Prevent a stopped member from ever voting again, so that a new cluster can start from its data
     ///

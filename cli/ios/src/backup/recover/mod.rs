@@ -32,7 +32,7 @@ use iosdb_admin::{
 use iosdb_backup::{Target, file};
 use iosdb_config::shell_commands::{absolute_text, move_aside_command, own_command, program, quoted};
 use iosdb_core::{
-    Addresses, ClusterId, NodeId, NodeSet, UnixTime,
+    Addresses, ClusterId, NodeId, NodeSet, Revision, UnixTime,
     journal::{
         Identity, JournalError,
         salvage::{PooledSnapshots, guess_identity},
@@ -52,7 +52,9 @@ use std::{
 pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
     match command {
         Recover::Takeover { data, loss } => takeover::run(global, data, loss),
-        Recover::Resume { data, abandon } => takeover::resume(global, data, *abandon),
+        Recover::Resume { data, abandon, revision } => {
+            takeover::resume(global, data, *abandon, Revision(revision.unwrap_or(0)))
+        }
         Recover::Seal { data } => seal(global, data),
         Recover::Show { data } if is_json(global) => {
             print_line(SurvivingDisks::read(global, data)?.to_json()).map(|()| Exit::Ok)

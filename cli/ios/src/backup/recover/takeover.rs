@@ -13,7 +13,7 @@ use crate::{
 use iosdb_admin::{members::member_names, package};
 use iosdb_config::shell_commands::{move_aside_command, program, quoted};
 use iosdb_core::{
-    Addresses, ClusterId, NodeId,
+    Addresses, ClusterId, NodeId, Revision,
     lifecycle::{Metadata, TakeoverRejection},
     message::Quarantine,
     recover::{RecoveryError, identity_in},
@@ -78,6 +78,9 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     print_notice(
         "old members go into quarantine when they reach it. A site that is only cut off goes on taking writes",
     );
+    if let Some(warning) = iosdb_server::long_revisions_warning(revision.0) {
+        print_notice(format_args!("warning: {warning}"));
+    }
     print_rejoin_commands(data, id, &Metadata { former_roles, ..metadata });
     Ok(Exit::Ok)
 }
@@ -192,7 +195,13 @@ fn print_rejoin_commands(
     }
 }
 
-pub fn resume(global: &Global, data: &Path, abandoned: Option<ClusterId>) -> Result<Exit, CommandError> {
+/// `abandoned_revision` is a revision that the cluster `abandoned` has reported, or 0.
+pub fn resume(
+    global: &Global,
+    data: &Path,
+    abandoned: Option<ClusterId>,
+    abandoned_revision: Revision,
+) -> Result<Exit, CommandError> {
     if let Some(quarantine) =
         Directory::peek_identity(data).and_then(|identity| Quarantine::from_marker_incarnation(identity.incarnation))
     {
@@ -202,7 +211,7 @@ pub fn resume(global: &Global, data: &Path, abandoned: Option<ClusterId>) -> Res
         ));
     }
     if let Some(cluster) = abandoned {
-        return abandon(global, data, cluster);
+        return abandon(global, data, cluster, abandoned_revision);
     }
     let lifted_quarantine = Directory::resume(data).map_err(|error| CommandError::server(error.into()))?;
     match lifted_quarantine {
@@ -221,7 +230,7 @@ pub fn resume(global: &Global, data: &Path, abandoned: Option<ClusterId>) -> Res
     .map(|()| Exit::Ok)
 }
 
-fn abandon(global: &Global, data: &Path, cluster: ClusterId) -> Result<Exit, CommandError> {
+fn abandon(global: &Global, data: &Path, cluster: ClusterId, reported: Revision) -> Result<Exit, CommandError> {
     let mut directory = open_data_directory(data)?;
     let bootstrap = identity_in(&mut directory).ok().and_then(|identity| identity.bootstrapped);
     let own_cluster = bootstrap.map(|(own_cluster, _)| own_cluster).or(directory.metadata().cluster);
@@ -234,8 +243,14 @@ fn abandon(global: &Global, data: &Path, cluster: ClusterId) -> Result<Exit, Com
         let message = format!("nothing was abandoned, because {problem}. Run this for the members that you keep");
         return Err(CommandError::new(Exit::NotDone, message));
     }
-    directory.abandon(cluster).map_err(|error| CommandError::server(error.into()))?;
+    directory.abandon(cluster, reported).map_err(|error| CommandError::server(error.into()))?;
     print_consequences_of_abandonment();
+    if reported == Revision(0) {
+        print_notice(
+            "if the revisions of the other cluster have 16 digits and those of this cluster do not, repeat this \
+             command, and pass one of them as --revision. Otherwise this cluster would continue below them",
+        );
+    }
     let text = format!("this member ignores the cluster {cluster} from its next start");
     print_line(if is_json(global) { json!({ "resumed": true }).to_string() } else { text }).map(|()| Exit::Ok)
 }

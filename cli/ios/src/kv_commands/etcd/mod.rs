@@ -30,7 +30,7 @@ use crate::{
 use bytes::Bytes;
 use client::FIRST_KEY;
 use iosdb_client::{Executed, Part, Rejection, Store, StoreError, WhyNotDone};
-use iosdb_core::{LeaseId, Nanos, Revision, Time};
+use iosdb_core::{LeaseId, Nanos, Revision, Time, backup::first_restored_number};
 use iosdb_gateway::{
     Code,
     client::CallError,
@@ -40,6 +40,7 @@ use iosdb_gateway::{
         mvccpb::{Event, KeyValue, event::EventType},
     },
 };
+use iosdb_net::clock::unix_ns;
 use iosdb_store::{Codec, ExecutionError, Keys, Limits, List, OPERATIONS_MAX, Operation};
 use serde_json::json;
 use signal_hook::{
@@ -55,8 +56,9 @@ use std::{
     time::Duration,
 };
 
-/// How far the revisions of Ios start above those of etcd. etcd cannot create this many revisions during an import.
-const REVISION_OFFSET: i64 = 1_000_000_000_000;
+/// How far the revisions of Ios start above those of etcd, at least. At 10,000 writes a second, etcd would need 11 days
+/// to create this many revisions during the import.
+const REVISION_GAP: u64 = 10_000_000_000;
 /// Copied keys and watched changes are batched into writes of up to this many bytes. Every member accepts this size,
 /// whatever its `max_request_bytes`.
 const BATCH_BYTES: usize = 400 << 10;
@@ -267,8 +269,13 @@ impl Import<'_> {
         if self.users.access.is_enabled && !users::is_auth_enabled(self.store)? {
             print_notice("warning: unlike etcd, Ios is open to all until the switch, which copies the users");
         }
-        let revision = Revision((self.etcd.revision()? + REVISION_OFFSET) as u64);
+        // The revision comes from the clock, as in a restore. So a later restore of this cluster continues above it.
+        let highest = self.etcd.revision()?.max(0).cast_unsigned() + REVISION_GAP;
+        let revision = Revision(first_restored_number(highest, unix_ns()));
         let Executed { revision, .. } = self.store.execute(Operation::RaiseRevision { revision })?;
+        if let Some(warning) = iosdb_server::long_revisions_warning(revision.0) {
+            print_notice(format_args!("warning: {warning}"));
+        }
         // A rejection is ignored, because this revision might be compacted already.
         ignore_rejection(self.store.compact(revision))
     }

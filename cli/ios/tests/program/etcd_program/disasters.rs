@@ -2,10 +2,12 @@
 
 use super::{CLIENT_TLS, Hosts};
 use crate::fixture::{Process, eventually, exit_code_and_output, http::get};
-use serde_json::Value;
+use iosdb_core::backup::LONG_REVISION_MIN;
+use serde_json::{Value, json};
 use std::{fs, process::Command};
 
 const ALL: [usize; 3] = [0, 1, 2];
+const LONG_REVISIONS_LOG_TEXT: &str = "more than 14 digits";
 const FORCE: &str = "--force-new-cluster";
 
 impl Hosts {
@@ -186,6 +188,40 @@ fn abandoning_a_takeover_raises_the_revision_and_stops_the_successor() {
 fn a_takeover_can_be_abandoned_by_members_that_have_never_reached_it() {
     let hosts = Hosts::new();
     drop(hosts.start_cluster());
+    let (abandoned_revision, next_revision) = take_over_and_abandon_without_contact(&hosts, "");
+    assert!((abandoned_revision + 1..LONG_REVISION_MIN).contains(&next_revision), "{next_revision}");
+    assert!(!hosts.log(0).contains(LONG_REVISIONS_LOG_TEXT));
+}
+
+#[test]
+fn long_revisions_cause_a_warning_and_never_fall() {
+    const LONG_REVISION: u64 = 1_790_000_000_000_000;
+    let hosts = Hosts::new();
+    let members = hosts.start_cluster();
+    let header = json!({ "format": "ios-export-1", "prefix": "", "revision": LONG_REVISION });
+    fs::write(hosts.path("export"), format!("{header}\n{}\n", json!({ "keys": 0 }))).unwrap();
+    assert!(hosts.run_at(0, "import export").contains(LONG_REVISIONS_LOG_TEXT));
+    for member in ALL {
+        hosts.write(member);
+        hosts.await_log(member, LONG_REVISIONS_LOG_TEXT);
+    }
+    drop(members);
+    let (abandoned_revision, next_revision) = take_over_and_abandon_without_contact(&hosts, "");
+    assert!(LONG_REVISION < abandoned_revision && abandoned_revision < next_revision);
+}
+
+#[test]
+fn an_abandonment_continues_above_the_revision_that_the_operator_names() {
+    const LONG_REVISION: u64 = 1_790_000_000_000_000;
+    let hosts = Hosts::new();
+    drop(hosts.start_cluster());
+    let (_, next_revision) = take_over_and_abandon_without_contact(&hosts, &format!(" --revision {LONG_REVISION}"));
+    assert!(next_revision > LONG_REVISION);
+}
+
+/// Lets member 2 of a stopped cluster take over, and then abandons that takeover with these further `options`. Returns
+/// a revision of the abandoned cluster, and the next revision of the old cluster.
+fn take_over_and_abandon_without_contact(hosts: &Hosts, options: &str) -> (u64, u64) {
     let survivor = hosts.start(2, &ALL, FORCE);
     let abandoned_revision = hosts.revision_of_write(2);
     drop(survivor);
@@ -195,15 +231,17 @@ fn a_takeover_can_be_abandoned_by_members_that_have_never_reached_it() {
     let inspection: Value = serde_json::from_slice(&inspection.stdout).unwrap();
     let abandon = |member: usize| {
         let cluster = inspection["cluster"].as_str().unwrap();
-        exit_code_and_output(&mut hosts.command(&format!("recover resume m{member}.etcd --abandon {cluster}"))).0
+        let line = format!("recover resume m{member}.etcd --abandon {cluster}{options}");
+        exit_code_and_output(&mut hosts.command(&line)).0
     };
     assert_eq!(ALL.map(abandon), [0, 0, 4]);
     let _old_members = [0, 1].map(|member| hosts.start(member, &ALL, ""));
-    assert!(hosts.revision_of_write(0) > abandoned_revision);
+    let next_revision = hosts.revision_of_write(0);
 
     let _survivor = hosts.start(2, &ALL, "");
     hosts.await_log(2, "an operator has abandoned this takeover");
     hosts.write(1);
+    (abandoned_revision, next_revision)
 }
 
 #[test]

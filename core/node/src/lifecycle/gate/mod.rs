@@ -20,7 +20,7 @@ use crate::{
         ReportedRole,
     },
     node::Node,
-    service::Service,
+    service::{Service, origin::floor_for_revision},
     time::{Nanos, unix_time::UnixTime},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
@@ -190,7 +190,7 @@ impl Gate {
             metadata.former_roles.clear();
         }
         for abandonment in &mut metadata.abandonments {
-            if status.revision >= abandonment.revision_floor {
+            if status.revision >= floor_for_revision(abandonment.revision_floor, status.revision) {
                 abandonment.stage = AbandonmentStage::RevisionRaised;
             }
         }

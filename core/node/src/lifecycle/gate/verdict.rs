@@ -51,6 +51,8 @@ pub struct Verdict {
     /// Whether the other process is a member of this cluster, and has proved that it runs on a member's host. It is
     /// then trusted to say what the cluster knows about takeovers.
     is_trusted_member: bool,
+    /// Whether the revision that this cluster must exceed after abandoning the takeover has to be raised.
+    is_successor_above_floor: bool,
 }
 
 /// The evidence that a successor is the one that its operators use. Of two successors, only one with stronger evidence
@@ -106,7 +108,23 @@ impl Gate {
                 && other.state == MemberState::Quarantined
                 && is_at_member_address,
             is_trusted_member: cluster.is_some() && cluster == other.cluster && is_at_member_address,
+            is_successor_above_floor: self.is_successor_above_floor(node, contact),
         }
+    }
+
+    /// Whether the cluster that has put this member in quarantine has passed the revision that was recorded for it.
+    /// That happens if the first contact preceded its start entry, and that entry has used another clock.
+    fn is_successor_above_floor<S: Service>(&self, node: &Node<S>, contact: Contact<'_>) -> bool {
+        let Some(Quarantine::TakenOver(successor)) = &self.metadata.quarantine else { return false };
+        successor.cluster == contact.other.cluster
+            && contact.other.revision > self.metadata.other_cluster_revision
+            && self.is_at_known_address(node, contact)
+    }
+
+    /// Whether the other process has proved that it is at the address of a present or former member.
+    fn is_at_known_address<S: Service>(&self, node: &Node<S>, contact: Contact<'_>) -> bool {
+        let is_known = |address| self.is_member_address(node, address) || self.is_former_address(address);
+        contact.verified_address().is_some_and(is_known)
     }
 
     pub fn apply<S: Service>(&mut self, node: &Node<S>, now: UnixTime, contact: Contact<'_>, verdict: &Verdict) {
@@ -121,6 +139,8 @@ impl Gate {
         }
         if let Some(quarantine) = &verdict.quarantine {
             self.metadata.quarantine = Some(quarantine.clone());
+        }
+        if verdict.quarantine.is_some() || verdict.is_successor_above_floor {
             self.metadata.other_cluster_revision = revision_above(other, node, now);
         }
     }
@@ -174,10 +194,7 @@ impl Gate {
 
     fn reason_to_yield<S: Service>(&self, node: &Node<S>, now: UnixTime, contact: Contact<'_>) -> Option<Quarantine> {
         let other = contact.other;
-        let is_at_known_address = contact
-            .verified_address()
-            .is_some_and(|address| self.is_member_address(node, address) || self.is_former_address(address));
-        if is_at_known_address && self.is_replaced_by(node, other) {
+        if self.is_at_known_address(node, contact) && self.is_replaced_by(node, other) {
             Some(Quarantine::TakenOver(Box::new(other.without_details())))
         } else if (contact.certifies)(other.address())
             && self.metadata.conflicts_with_existing_cluster(other, node.identity(), now)

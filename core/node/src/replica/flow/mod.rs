@@ -16,8 +16,9 @@ use super::{
     Replica, leader::Leader, member::Member, membership::learners::has_lagging_learner, step_context::StepContext,
 };
 use crate::{
-    batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, Timestamp},
+    batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, StartEntry, Timestamp},
     caller::Caller,
+    configuration::feature_level::SHORT_REVISIONS_FEATURE_LEVEL,
     ids::{ConnectionId, Epoch, Index, Sequence, SessionId},
     interface::NodeEvent,
     message::Rejection,
@@ -257,9 +258,13 @@ impl Replica {
     // ---- Opening the window.
 
     /// Schedules the batch that starts a restored cluster. The window opens only after that batch is applied.
-    pub fn schedule_start_batch(&mut self, start: Batch) {
+    /// `highest` is the highest revision or id in the backup, and `unix_ns` is the time of day.
+    pub fn schedule_start_batch(&mut self, highest: u64, unix_ns: u64) {
+        let members = self.member.paxos.configuration().quorums().members();
+        let older_member = self.member.member_below_feature_level(members, SHORT_REVISIONS_FEATURE_LEVEL);
+        let entry = StartEntry::new(highest, unix_ns, older_member.is_none());
         if let Some(leader) = self.member.paxos.leader_mut() {
-            leader.start_batch = Some(start);
+            leader.start_batch = Some(Batch::start(entry));
         }
     }
 

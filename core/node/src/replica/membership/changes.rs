@@ -175,14 +175,21 @@ fn check_change(member: &Member, leader: &Leadership<Leader>, change: &Change) -
     Ok(changed)
 }
 
+impl Member {
+    /// A member that is known to be unable to read an entry of this feature level: one of `members`, a connected peer,
+    /// or this member.
+    pub(crate) fn member_below_feature_level(&self, members: NodeSet, level: u32) -> Option<NodeId> {
+        let is_older = |id: &NodeId| {
+            if *id == self.id { self.options.level < level } else { self.links.is_below_feature_level(*id, level) }
+        };
+        members.union(self.links.verified()).union(NodeSet::only(self.id)).iter().find(is_older)
+    }
+}
+
 /// Checks that the members can read an entry of this feature level. A member that the change removes is checked only if
 /// it is connected.
 fn check_versions(member: &Member, configuration: &Configuration, level: u32) -> Result<(), String> {
-    let is_older = |id: &NodeId| {
-        if *id == member.id { member.options.level < level } else { member.links.is_below_feature_level(*id, level) }
-    };
-    let affected = configuration.quorums().members().union(member.links.verified()).union(NodeSet::only(member.id));
-    match affected.iter().find(is_older) {
+    match member.member_below_feature_level(configuration.quorums().members(), level) {
         Some(old) => Err(format!("{old} runs a version that is too old for this change; upgrade it first")),
         None => Ok(()),
     }

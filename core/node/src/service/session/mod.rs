@@ -275,12 +275,12 @@ impl<S: Service> Machine<S> {
         );
         self.applied = index;
         if let Origin::Waiting { highest } = self.origin
-            && let Some(unix_ns) = batch.as_start()
+            && let Some(start) = batch.as_start()
         {
-            let first = crate::service::origin::first_restored_number(highest, unix_ns);
+            let first = start.first_number(highest);
             self.origin = Origin::Started { index, first };
             self.service.start_restored(first);
-            self.service.set_wall_clock_time(UnixTime::from_nanos(unix_ns), None);
+            self.service.set_wall_clock_time(UnixTime::from_nanos(start.unix_ns), None);
         }
         if let Some(capacities) = batch.as_capacities() {
             Output::emit_event(out, NodeEvent::CapacitiesBatch { batch: batch.clone() });

@@ -12,6 +12,8 @@ use iosdb_core::{
 
 /// A Unix time in 2026.
 const NOON_MICROS: u64 = 1_797_940_800_000_000;
+/// The reading of the short clock at that time.
+const NOON_REVISION: u64 = 4978971320320;
 const TTL: Nanos = Nanos::secs(9);
 
 fn configuration() -> Configuration {
@@ -51,8 +53,14 @@ fn state(lease: LeaseId) -> Machine<Store> {
 /// Restores `state`, and applies the batch that starts the restored cluster at the Unix time `micros`.
 fn restart_from(state: &Machine<Store>, leases: RestoredLeases, micros: u64) -> Machine<Store> {
     let mut machine = state.clone().prepare_restore(leases);
-    apply(&mut machine, &Batch::start(micros * 1000));
+    start(&mut machine, micros);
     machine
+}
+
+/// Applies the start entry that a leader proposes at the Unix time `micros`.
+fn start(machine: &mut Machine<Store>, micros: u64) {
+    let highest = if let Origin::Waiting { highest } = machine.origin() { highest } else { 0 };
+    apply(machine, &Batch::start(StartEntry::new(highest, micros * 1000, true)));
 }
 
 fn lease_of(machine: &Machine<Store>, key: &[u8]) -> LeaseId {
@@ -102,11 +110,11 @@ fn repeated_restores_never_reuse_revisions_or_lease_ids() {
     let mut backups = vec![state(LeaseId(7))];
     let mut last = (Revision(0), LeaseId::NONE, SessionId { index: Index::ZERO, position: 0 });
     for round in 0..40 {
-        // Restores are 20 microseconds apart. They use both the original backup and backups of restored clusters.
+        // Restores are 20 ticks of the clock apart. They use both the original backup and backups of restored clusters.
         let mut machine = restart_from(
             &backups[round * 7 % 5 % backups.len()],
             RestoredLeases::Keep,
-            NOON_MICROS + 20 * round as u64,
+            NOON_MICROS + 250 * round as u64,
         );
         let revision = machine.revision();
         let lease = lease_of(&machine, b"b");
@@ -114,7 +122,7 @@ fn repeated_restores_never_reuse_revisions_or_lease_ids() {
         assert!(revision > last.0 && lease > last.1 && session > last.2, "round {round}");
         let session = run(&mut machine, &[Operation::Grant { lease: LeaseId::NONE, ttl: TTL }]);
         let granted = machine.service().leases().max().unwrap();
-        assert!(granted > lease && granted.0.max(machine.revision().0).max(session.index.0) < 1 << 53);
+        assert!(granted > lease && granted.0.max(machine.revision().0).max(session.index.0) < LONG_REVISION_MIN);
         last = (machine.revision(), granted, session);
         backups.push(machine);
     }
@@ -125,18 +133,70 @@ fn start_batch_applies_only_once_and_only_after_a_restore() {
     let mut machine = restart_from(&state(LeaseId(7)), RestoredLeases::Keep, NOON_MICROS);
     assert_eq!(
         (machine.revision(), machine.service().oldest_revision()),
-        (Revision(NOON_MICROS), Revision(NOON_MICROS))
+        (Revision(NOON_REVISION), Revision(NOON_REVISION))
     );
     for machine in [&mut machine, &mut state(LeaseId(7))] {
         let hash = machine.state_hash();
-        apply(machine, &Batch::start(2 * NOON_MICROS * 1000));
+        start(machine, NOON_MICROS + 1_000_000);
         assert_eq!(machine.state_hash(), hash);
     }
 }
 
+const YEAR_MICROS: u64 = 31_557_600_000_000;
+
+#[test]
+fn revisions_have_at_most_14_digits_for_30_years_and_with_any_wrong_clock() {
+    let mut previous = Revision(0);
+    for year in 0..=35 {
+        let revision =
+            restart_from(&state(LeaseId(7)), RestoredLeases::Keep, NOON_MICROS + year * YEAR_MICROS).revision();
+        assert!(revision > previous && revision.0 < LONG_REVISION_MIN, "{revision} after {year} years");
+        previous = revision;
+    }
+    for micros in [0, NOON_MICROS - 3 * YEAR_MICROS, NOON_MICROS + 100 * YEAR_MICROS, u64::MAX / 1000] {
+        let revision = restart_from(&state(LeaseId(7)), RestoredLeases::Keep, micros).revision();
+        assert!(revision.0 < NOON_REVISION, "{revision} at {micros}");
+    }
+}
+
+#[test]
+fn start_entries_of_the_first_release_keep_their_meaning() {
+    for (micros, revision) in
+        [(NOON_MICROS, NOON_MICROS), (5, 4 + RESTORE_GAP + 5), ((1 << 40) + 9, 4 + RESTORE_GAP + 9)]
+    {
+        let bytes = [&[4][..], &(micros * 1000).to_le_bytes()].concat();
+        let mut machine = state(LeaseId(7)).prepare_restore(RestoredLeases::Keep);
+        apply(&mut machine, &Batch::decode(bytes.into()).unwrap());
+        assert_eq!(machine.revision(), Revision(revision));
+    }
+}
+
+#[test]
+fn start_entry_with_a_number_has_a_fixed_encoding_and_needs_level_2() {
+    let batch = Batch::start(StartEntry { unix_ns: 1, first: Some(2) });
+    assert_eq!(batch.bytes()[..], [6, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(batch.feature_level(), 2);
+    let mut machine = state(LeaseId(7)).prepare_restore(RestoredLeases::Keep);
+    apply(&mut machine, &batch);
+    assert_eq!(machine.revision(), Revision(5), "the number is below the backup, so it must be ignored");
+    let near_overflow = [&batch.bytes()[..9], &u64::MAX.to_le_bytes()].concat();
+    assert!(Batch::decode(near_overflow.into()).is_err());
+}
+
+#[test]
+fn data_with_long_revisions_keeps_them_and_stays_readable_by_the_first_release() {
+    let mut backup = state(LeaseId(7));
+    run(&mut backup, &[Operation::RaiseRevision { revision: Revision(NOON_MICROS - 1000) }]);
+    for micros in [NOON_MICROS, NOON_MICROS + 20] {
+        assert_eq!(restart_from(&backup, RestoredLeases::Keep, micros).revision(), Revision(micros));
+    }
+    assert_eq!(Batch::start(StartEntry::new(NOON_MICROS, NOON_MICROS * 1000, true)).feature_level(), 1);
+    assert_eq!(Batch::start(StartEntry::new(4, NOON_MICROS * 1000, false)).feature_level(), 1);
+}
+
 #[test]
 fn revisions_continue_above_backup_despite_wrong_clock() {
-    for highest in [1, NOON_MICROS, 1 << 52] {
+    for highest in [1, NOON_REVISION, LONG_REVISION_MIN, NOON_MICROS, 1 << 52] {
         for unix_ns in [0, 60_000_000_000, (NOON_MICROS - 1) * 1000, NOON_MICROS * 1000, u64::MAX] {
             let first = first_restored_number(highest, unix_ns);
             assert!(first > highest && first < 1 << 53, "{highest} at {unix_ns}");
@@ -173,7 +233,7 @@ fn snapshot_ignores_later_batches_whether_begun_before_or_after_the_start_batch(
     for _ in 0..2 {
         let before = machine.clone();
         let snapshotter = Snapshotter::begin(&mut machine, &history);
-        apply(&mut machine, &Batch::start(NOON_MICROS * 1000));
+        start(&mut machine, NOON_MICROS);
         run(&mut machine, &[Operation::put(b"a", b"2")]);
         let mut restorer = Restorer::begin(&before, &configuration());
         restorer.feed(&finish_snapshot(snapshotter, &mut machine)).unwrap();
