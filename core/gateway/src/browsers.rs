@@ -129,6 +129,17 @@ pub fn check<B>(request: &Request<B>, http_rules: &HttpRules, access: Access) ->
     Ok(())
 }
 
+/// Like [`check`], for the handshake of a WebSocket. A browser lets any page open a WebSocket and read its messages,
+/// whatever CORS says, so only this check keeps other sites out. The handshake is a GET, yet its call may write. That
+/// is safe, because a link, a prefetch or a redirect cannot make a browser send a handshake.
+pub(crate) fn check_websocket<B>(request: &Request<B>, http_rules: &HttpRules) -> Result<(), String> {
+    check(request, http_rules, Access::Read)?;
+    if is_from_browser(request) && !request.headers().contains_key(ORIGIN) {
+        return Err("a WebSocket from a browser needs an Origin header".to_owned());
+    }
+    Ok(())
+}
+
 /// Whether `page` (a URL or an origin) points to `host`. The scheme is not compared, because a proxy may terminate TLS.
 fn is_same_origin(page: &str, host: &str) -> bool {
     let Some((scheme, rest)) = page.split_once("://") else { return false };

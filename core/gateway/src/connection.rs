@@ -139,7 +139,12 @@ impl Connection {
                 self.detect_protocol(opened_at).inspect(|protocol| protocol.pipe().limit_output(self.output_bytes_max));
         }
         match &mut self.protocol {
-            Some(protocol) => protocol.advance(now, events),
+            Some(protocol) => {
+                protocol.advance(now, events)?;
+                let Some(upgraded) = protocol.take_upgrade() else { return Ok(()) };
+                *protocol = upgraded;
+                protocol.advance(now, events)
+            }
             None if self.has_input_ended => Err("closed by the client".to_owned()),
             None => Ok(()),
         }

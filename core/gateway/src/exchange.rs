@@ -16,7 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use http::{
-    HeaderValue, Request, Response, StatusCode,
+    HeaderMap, HeaderValue, Request, Response, StatusCode,
     header::{
         ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONTENT_TYPE,
         VARY, WWW_AUTHENTICATE,
@@ -127,22 +127,32 @@ impl Exchange {
         };
         match decode(method, &request, http_rules) {
             Ok((method, messages)) => {
-                self.method = Some(method);
-                // etcd's gateway forwards headers with the prefix `grpc-metadata-` as gRPC metadata.
-                let options = CallOptions::new(request.headers(), "grpc-metadata-hasleader");
-                // A script in a browser cannot set `User-Agent`, so `X-User-Agent` is accepted too, as in gRPC-Web.
-                let user_agent =
-                    ["x-user-agent", "user-agent"].iter().find_map(|name| request.headers().get(*name)).cloned();
                 let credentials = credentials_of(request.headers());
-                let path = method.path.clone();
                 let undecoded = messages.is_none().then_some(method);
-                events.push(Event::Open { stream, path, user_agent, credentials, options, undecoded });
+                events.push(self.open_call(stream, method, request.headers(), credentials, undecoded));
                 let messages = messages.unwrap_or_else(|| vec![request.into_body()]);
                 events.extend(messages.into_iter().map(|message| Event::Message { stream, message }));
                 events.push(Event::End { stream });
             }
             Err(response) => self.respond(response),
         }
+    }
+
+    /// Makes this exchange render the replies of `method`. Returns the event that starts the call.
+    pub fn open_call(
+        &mut self,
+        stream: u32,
+        method: &'static Method,
+        headers: &HeaderMap,
+        credentials: Option<HeaderValue>,
+        undecoded: Option<&'static Method>,
+    ) -> Event {
+        self.method = Some(method);
+        // etcd's gateway forwards headers with the prefix `grpc-metadata-` as gRPC metadata.
+        let options = CallOptions::new(headers, "grpc-metadata-hasleader");
+        // A script in a browser cannot set `User-Agent`, so `X-User-Agent` is accepted too, as in gRPC-Web.
+        let user_agent = ["x-user-agent", "user-agent"].iter().find_map(|name| headers.get(*name)).cloned();
+        Event::Open { stream, path: method.path.clone(), user_agent, credentials, options, undecoded }
     }
 
     /// Whether the request is a call that has not ended.
@@ -297,7 +307,7 @@ impl Exchange {
 
 /// The response to a request that `rules` forbid, or to the CORS preflight request of a page that they allow. `None`
 /// for any other request.
-fn response_from_http_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
+pub(crate) fn response_from_http_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
     let reject = |status, code, reason: &str| Some(rejection(status, &Error::with_text(code, reason.to_owned())));
     if !rules.admits_host(request) {
         reject(

@@ -1,7 +1,8 @@
 //! One HTTP/1.1 connection, as a state machine over bytes.
 //!
 //! `hyper` reads from and writes to a [`Pipe`]. It passes each request to a [`Handler`]. The handler waits until the
-//! request's [`Exchange`] has a response. Requests on one connection are served one after the other.
+//! request's [`Exchange`] has a response. Requests on one connection are served one after the other. A request may
+//! also upgrade the connection to a [WebSocket](crate::websocket).
 
 use crate::{
     browsers::HttpRules,
@@ -10,6 +11,7 @@ use crate::{
     limits::pop_and_shrink,
     shared_replies::ReplyBodyCache,
     transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, ReplyPart},
+    websocket::{self, WebSocketConnection},
 };
 use bytes::Bytes;
 use http::{
@@ -183,7 +185,8 @@ enum RequestPhase {
 
 pub(crate) struct Http1Connection {
     pipe: Pipe,
-    http: http1::Connection<Pipe, Handler>,
+    /// `None` once the connection is closed or upgraded.
+    http: Option<http1::Connection<Pipe, Handler>>,
     current: Rc<RefCell<CurrentRequest>>,
     wake_flag: Arc<WakeFlag>,
     http_rules: Rc<HttpRules>,
@@ -191,7 +194,9 @@ pub(crate) struct Http1Connection {
     phase_started_at: Time,
     /// Whether the next request has begun to arrive. Also true on a new connection, so that `RECEIVE_TIMEOUT` applies.
     has_request_begun: bool,
-    is_closed: bool,
+    body_max: usize,
+    /// The protocol that takes over once the response to an accepted handshake is sent.
+    websocket: Option<Box<WebSocketConnection>>,
 }
 
 impl Http1Connection {
@@ -208,14 +213,15 @@ impl Http1Connection {
             .serve_connection(pipe.clone(), Handler { current: current.clone(), pipe: pipe.clone(), body_max });
         Self {
             pipe,
-            http,
+            http: Some(http),
             current,
             wake_flag: Arc::default(),
             http_rules,
             phase: RequestPhase::Receiving,
             phase_started_at: opened_at,
             has_request_begun: true,
-            is_closed: false,
+            body_max,
+            websocket: None,
         }
     }
 
@@ -226,7 +232,25 @@ impl Http1Connection {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             return exchange.respond(response);
         }
+        if websocket::is_handshake(&request) {
+            let (response, websocket) =
+                WebSocketConnection::accept(*number, &request, &self.http_rules, self.pipe.clone(), self.body_max);
+            self.websocket = websocket;
+            return exchange.respond(response);
+        }
         exchange.serve(*number, request, &self.http_rules, events);
+    }
+
+    /// Handles the end of HTTP on this connection. That closes the connection, unless it becomes a WebSocket.
+    fn end(&mut self, result: hyper::Result<()>) -> Result<(), CloseReason> {
+        let http = self.http.take().expect("HTTP ends only once");
+        let websocket = self.websocket.take();
+        result.map_err(|error| error.to_string())?;
+        self.websocket = Some(websocket.ok_or("the last response was sent")?);
+        // `hyper` may have read the first frames together with the handshake.
+        let first_frames = http.into_parts().read_buf;
+        self.pipe.receive(|input| *input = [&first_frames[..], input].concat()[..].into());
+        Ok(())
     }
 
     /// The exchange of the request with the number `stream`, or `None` if a later request has begun.
@@ -268,8 +292,8 @@ impl Protocol for Http1Connection {
     }
 
     fn stop(&mut self) {
-        if !self.is_closed {
-            Pin::new(&mut self.http).graceful_shutdown();
+        if let Some(http) = &mut self.http {
+            Pin::new(http).graceful_shutdown();
         }
     }
 
@@ -306,13 +330,15 @@ impl Protocol for Http1Connection {
         self.current.borrow_mut().exchange.render(budget)
     }
 
+    fn take_upgrade(&mut self) -> Option<Box<dyn Protocol>> {
+        Some(self.websocket.take_if(|_| self.http.is_none())?)
+    }
+
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {
-        if self.is_closed {
-            return Ok(());
-        }
         let waker = Waker::from(self.wake_flag.clone());
         loop {
-            let polled = Pin::new(&mut self.http).poll(&mut Context::from_waker(&waker));
+            let Some(http) = &mut self.http else { return Ok(()) };
+            let polled = Pin::new(http).poll(&mut Context::from_waker(&waker));
             let (stream, sent_bytes, request) = {
                 let mut current = self.current.borrow_mut();
                 events.extend(current.status.take().map(Event::Responded));
@@ -323,8 +349,7 @@ impl Protocol for Http1Connection {
                 events.push(Event::ReplyConsumed { stream, bytes: sent_bytes });
             }
             if let Poll::Ready(result) = polled {
-                self.is_closed = true;
-                return Err(result.map_or_else(|error| error.to_string(), |()| "the last response was sent".to_owned()));
+                return self.end(result);
             }
             if let Some(request) = request {
                 self.phase = RequestPhase::Serving;
@@ -337,7 +362,7 @@ impl Protocol for Http1Connection {
         }
         if self.pipe.has_ended() && self.current.borrow().exchange.has_active_call() {
             // End the call now. Otherwise a watch or lock request of a client that has disconnected would wait forever.
-            self.is_closed = true;
+            self.http = None;
             return Err("closed by the client".to_owned());
         }
         let phase = match self.current.borrow().is_serving {

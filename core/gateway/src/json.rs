@@ -34,6 +34,9 @@ pub(crate) const FIELD_WORK: Work = 1000;
 /// fields of a few bytes each.
 pub(crate) const CHUNK_BYTES_MAX: usize = 512;
 
+/// Maximum number of [elements](count_elements) in one JSON body, or in one request on a WebSocket.
+pub(crate) const ELEMENTS_MAX: usize = 1 << 15;
+
 /// Estimates the number of objects and fields in a JSON body. Each such element costs far more to decode than its few
 /// bytes suggest.
 pub(crate) fn count_elements(body: &[u8]) -> usize {
@@ -47,7 +50,7 @@ pub(crate) struct Method {
     pub path: String,
     /// Whether the method is server-streaming. If so, the response has one line for each message.
     pub is_server_streaming: bool,
-    is_client_streaming: bool,
+    pub is_client_streaming: bool,
     request: MessageDescriptor,
     reply: MessageDescriptor,
 }

@@ -25,8 +25,8 @@
 //!
 //! A call passes through four layers:
 //! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. gRPC runs over [HTTP/2](http2).
-//!   [JSON](exchange) runs over either HTTP/2 or [HTTP/1.1](http1). The libraries `h2` and `hyper` implement HTTP. Like
-//!   the gateway, they need no socket and no async runtime.
+//!   [JSON](exchange) runs over HTTP/2, [HTTP/1.1](http1) or a [WebSocket](websocket). The libraries `h2`, `hyper` and
+//!   `tungstenite` implement these protocols. Like the gateway, they need no socket and no async runtime.
 //! - *Calls*: each call is a future that reads its own inbox ([`calls`]). A call has a method, the client's messages,
 //!   replies, and a final status. Nothing in this layer depends on the transport. Before its method runs, a call
 //!   authenticates its caller and checks that the caller is allowed to use the method. [`services`] lists the
@@ -70,6 +70,7 @@ mod shared_replies;
 mod status;
 mod transport;
 mod version;
+mod websocket;
 #[cfg(test)]
 mod tests;
 

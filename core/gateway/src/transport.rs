@@ -181,7 +181,8 @@ pub(crate) trait Protocol {
     /// Whether messages wait for [`Protocol::convert_messages`].
     fn needs_conversion(&self) -> bool;
 
-    /// Suspends or resumes the decompression of a call's messages. Returns whether one can be decompressed now.
+    /// Suspends or resumes the decompression of a call's messages, or their decoding on a WebSocket. Returns whether
+    /// the connection can make progress now.
     fn allow_decompression(&mut self, _stream: u32, _is_allowed: bool) -> bool {
         false
     }
@@ -192,6 +193,11 @@ pub(crate) trait Protocol {
     /// The work of a [`Protocol::advance`] that finds nothing to do.
     fn polling_work(&self) -> Work {
         work::SEARCH
+    }
+
+    /// The protocol that replaces this one, once the client has upgraded the connection.
+    fn take_upgrade(&mut self) -> Option<Box<dyn Protocol>> {
+        None
     }
 
     /// Makes all possible progress without blocking.
@@ -221,6 +227,11 @@ impl Pipe {
         let buffers = &mut *self.0.borrow_mut();
         append(&mut buffers.input);
         buffers.is_input_large |= buffers.input.len() > INPUT_RETAINED_MAX;
+    }
+
+    /// Passes the output buffer to `append`, which adds bytes for the socket, even if the buffer is full.
+    pub fn send(&self, append: impl FnOnce(&mut BytesMut)) {
+        append(&mut self.0.borrow_mut().output);
     }
 
     /// Received bytes that the library has not read yet.
@@ -258,7 +269,7 @@ impl Pipe {
     }
 
     /// Passes up to `max_bytes` received bytes to `consume`. At the end of the input, it passes an empty slice.
-    fn read(&self, max_bytes: usize, consume: impl FnOnce(&[u8])) -> Poll<io::Result<()>> {
+    pub fn read(&self, max_bytes: usize, consume: impl FnOnce(&[u8])) -> Poll<io::Result<()>> {
         let buffers = &mut *self.0.borrow_mut();
         if buffers.input.is_empty() && !buffers.has_ended {
             return Poll::Pending;

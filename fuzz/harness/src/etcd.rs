@@ -1,6 +1,7 @@
 //! Fuzzes the connection of an etcd client: HTTP/2 with gRPC, or HTTP/1.1 with JSON. The gateway translates the
 //! messages into requests, and a store executes them.
 
+use crate::websocket;
 use bytes::Bytes;
 use http::Response;
 use iosdb_core::{
@@ -18,7 +19,7 @@ use iosdb_gateway::{
 use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;
 
-const CONNECTION: ConnectionId = ConnectionId(1);
+pub(crate) const CONNECTION: ConnectionId = ConnectionId(1);
 /// Maximum number of event loop iterations that the gateway may need to become idle after the last request.
 const ITERATIONS_MAX: usize = 100;
 
@@ -28,21 +29,27 @@ pub fn etcd_connection(bytes: &[u8]) {
     let mut store = Store::new(StoreLimits::default());
     gateway.connect(CONNECTION);
     gateway.receive(CONNECTION, bytes);
+    serve_until_idle(&mut gateway, &mut store);
+}
+
+/// Runs the gateway and the store until they have nothing left to do. Returns the bytes for the client.
+pub(crate) fn serve_until_idle(gateway: &mut Gateway, store: &mut Store) -> Vec<u8> {
+    let mut output = Vec::new();
     for iteration in 0..ITERATIONS_MAX {
         gateway.run_iteration(Time(1), member_status(store.revision()));
-        gateway.take_output(CONNECTION);
+        output.extend(gateway.take_output(CONNECTION));
         let mut inputs = Vec::new();
         let requests = gateway.take_requests();
         gateway.take_inputs(&mut inputs);
-        if inputs.is_empty() && requests.is_empty() {
-            return;
+        if inputs.is_empty() && requests.is_empty() && !gateway.is_active() {
+            return output;
         }
         for request in requests {
             gateway.respond_to(request.id, Response::new(Bytes::from_static(b"ok")));
         }
         for input in inputs {
             if let Input::Client { connection, request } = input
-                && let Some(response) = respond(&mut store, Index(iteration as u64), request)
+                && let Some(response) = respond(store, Index(iteration as u64), request)
             {
                 gateway.on_node_response(Time(1), connection, response);
             }
@@ -157,7 +164,10 @@ fn json_samples() -> Vec<(&'static str, Vec<u8>)> {
     let chunked = "POST /request HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nget A\r\n0\r\n\r\n";
     let pages =
         format!("GET /health HTTP/1.1\r\nHost: h\r\nAccept-Language: en\r\n\r\n{chunked}GET / HTTP/1.0\r\n\r\n");
+    let headers = "Origin: http://localhost\r\nCookie: a=b; token=\"a.1\"\r\nSec-WebSocket-Protocol: Bearer, a.1\r\n";
+    let handshake = websocket::handshake("/v3/watch", headers);
     vec![
+        ("websocket", [handshake.into_bytes(), websocket::text(r#"{"create_request": {"key": "YQ=="}}"#)].concat()),
         ("json-put-and-range", (put + &range).into_bytes()),
         ("json-transaction", post("/v3/kv/txn", &transaction).into_bytes()),
         ("json-watch", watch.into_bytes()),

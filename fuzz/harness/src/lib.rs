@@ -7,6 +7,7 @@
 //! | `client_frame` | a client connection, in both directions | the same properties as `peer_frame` |
 //! | `conversation` | the links of a running node | never panics on messages of peers and clients; all of its replies fit a frame |
 //! | `etcd_connection` | an etcd client's connection | never panics; the connection eventually becomes idle |
+//! | `etcd_websocket` | the frames of a WebSocket | never panics; becomes idle; sends only valid frames and valid JSON; frees its call and its memory |
 //! | `service_request` | a client's payload, a user's command line, a reply | two equal stores stay equal after the same request; an accepted read changes nothing; replies can be decoded |
 //! | `journal_image` | a data directory | opens, or is rejected with a reason; recovering twice gives the same result; records written after a recovery are recovered too |
 //! | `snapshot_stream` | a snapshot from a peer | is rejected or produces a state with the claimed hash, no matter how the bytes are split; a new snapshot of that state restores the same state |
@@ -20,6 +21,7 @@
 pub mod frame;
 pub mod conversation;
 pub mod etcd;
+pub mod websocket;
 pub mod database;
 pub mod service;
 pub mod journal;
@@ -42,7 +44,7 @@ pub struct Target {
     pub samples: fn() -> Vec<(&'static str, Vec<u8>)>,
 }
 
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 10] = [
     Target { name: "peer_frame", check: frame::peer_frame, mutation_count: 20_000, samples: frame::peer_samples },
     Target { name: "client_frame", check: frame::client_frame, mutation_count: 20_000, samples: frame::client_samples },
     Target {
@@ -52,6 +54,12 @@ pub const TARGETS: [Target; 9] = [
         samples: conversation::samples,
     },
     Target { name: "etcd_connection", check: etcd::etcd_connection, mutation_count: 10_000, samples: etcd::samples },
+    Target {
+        name: "etcd_websocket",
+        check: websocket::etcd_websocket,
+        mutation_count: 5_000,
+        samples: websocket::samples,
+    },
     Target {
         name: "etcd_database",
         check: database::etcd_database,

@@ -76,6 +76,11 @@ fn etcd_connection() {
 }
 
 #[test]
+fn etcd_websocket() {
+    replay("etcd_websocket");
+}
+
+#[test]
 fn etcd_database() {
     replay("etcd_database");
 }

@@ -74,3 +74,4 @@ mod tls;
 mod two_clusters;
 mod undo;
 mod watch;
+mod websocket;

@@ -33,8 +33,6 @@ const GUARANTEED_SHARE_DIVISOR: usize = 64;
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Poll interval while a call waits for memory.
 const MEMORY_POLL_INTERVAL: Nanos = Nanos::millis(20);
-/// Maximum number of [elements](json::count_elements) in one JSON body.
-const JSON_ELEMENTS_MAX: usize = 1 << 15;
 /// A call yields to other calls once its work in one poll exceeds `work_per_turn` divided by this number.
 const SLICE_DIVISOR: usize = 64;
 
@@ -159,7 +157,7 @@ impl Call {
         let body = self.request().await?;
         let _end = self.next_message().await;
         let elements = json::count_elements(&body);
-        if elements > JSON_ELEMENTS_MAX {
+        if elements > json::ELEMENTS_MAX {
             return Err(error::REQUEST_TOO_LARGE);
         }
         self.charge_work(elements as Work * json::FIELD_WORK).await;

@@ -19,6 +19,7 @@ mod transport;
 mod unavailable;
 mod users;
 mod watches;
+mod websocket;
 
 use crate::{
     Code, Gateway, Limits, MemberStatus,

@@ -5,12 +5,15 @@
 
 use super::{ROOT_TLS_FILES, enable_tls, issue_certificate, run_as_root, run_script, start_secure};
 use crate::fixture::{
-    Cluster, IOS, assert_success, clean_environment,
+    Cluster, IOS, assert_success, clean_environment, connect,
     dev::Dev,
     eventually, exit_code_and_output,
     members::{members_with_role, voters},
 };
+use crate::websocket;
+use iosdb_net::tls;
 use rustix::process::Signal;
+use rustls::StreamOwned;
 use std::{fs, process::Command};
 
 const ENABLE_AUTH: &str = "ios user add root --no-password; ios auth enable";
@@ -58,6 +61,27 @@ fn password_takes_precedence_over_client_certificate() {
     assert_success(&put.env_remove("IOS_CERT").env_remove("IOS_CERT_KEY").output().unwrap());
     // Client certificates are no longer verified, so root's certificate does not authenticate.
     assert_prints(&cluster, "get b", "has no user");
+}
+
+#[test]
+fn client_certificate_authenticates_a_websocket() {
+    let cluster = start_secure(1, "");
+    run_as_root(&cluster, &format!("{ENABLE_AUTH}; ios user add ada --prefix a --no-password; ios tls issue ada"));
+    let address = cluster.etcd_address(0);
+    let [ca, certificate, key] =
+        ["trust/ca.crt", "users/ada.crt", "users/ada.key"].map(|name| cluster.root.path().join("tls").join(name));
+    let open = |identity| {
+        let config = tls::client_config(&ca, identity, b"http/1.1").unwrap();
+        let stream = StreamOwned::new(tls::connect(config.into(), &address.to_string()).unwrap(), connect(address));
+        tungstenite::client(format!("wss://{address}/v3/watch"), stream).ok().map(|(socket, _)| socket)
+    };
+    assert!(open(None).is_none());
+    let mut socket = open(Some((&certificate, &key))).unwrap();
+    for (key, is_denied) in [("YQ==", false), ("Yg==", true)] {
+        let reply = websocket::call(&mut socket, &format!(r#"{{"create_request": {{"key": "{key}"}}}}"#));
+        assert_eq!(reply["result"]["created"], true);
+        assert_eq!(reply.to_string().contains("permission denied"), is_denied, "{reply}");
+    }
 }
 
 #[test]
