@@ -154,6 +154,46 @@ fn a_trusted_certificate_that_is_not_an_authority_is_trusted_only_as_itself() {
     }
 }
 
+/// `openssl req -x509` makes a self-signed certificate with `CA:true`, which `rustls` by itself rejects as a leaf.
+#[test]
+fn a_trusted_self_signed_authority_is_accepted_as_exactly_that_certificate() {
+    let trusted = self_signed(authority_params("minio"));
+    Parties::new(&[&trusted], &[&trusted]).assert_accepted();
+
+    let namesake = self_signed(authority_params("minio"));
+    let same_key = KeyPair::from_pem(&trusted.key().serialize_pem()).unwrap();
+    let mut params = authority_params("minio");
+    params.not_after = date_time_ymd(2999, 1, 1);
+    let reissued = CertifiedIssuer::self_signed(params, same_key).unwrap();
+    for other in [namesake, reissued] {
+        Parties::new(&[&trusted], &[&other]).assert_rejected("is not itself in the file of trusted certificates");
+    }
+}
+
+#[test]
+fn the_client_of_s3_checks_the_name_and_the_dates_of_a_trusted_self_signed_certificate() {
+    let verdict = |trusted: &Issued, presented: &Issued, address: &str| {
+        let client = connect(Arc::new(web_client_config(&[trusted.der().clone()])), address).unwrap();
+        let mut session = Session::new(client.into(), verify::Side::Client);
+        exchange(&mut session, &mut Parties::new(&[], &[presented]).other_as_server().into())?;
+        assert!(!session.is_handshaking());
+        Ok::<(), String>(())
+    };
+    let trusted = self_signed(authority_params("minio"));
+    assert_eq!(verdict(&trusted, &trusted, "localhost:1"), Ok(()));
+    let namesake = self_signed(authority_params("minio"));
+    let mut params = authority_params("minio");
+    params.not_after = date_time_ymd(2001, 1, 1);
+    let expired = self_signed(params);
+    for (result, reason) in [
+        (verdict(&trusted, &trusted, "other.example:1"), "other.example"),
+        (verdict(&trusted, &namesake, "localhost:1"), "is not itself in the file"),
+        (verdict(&expired, &expired, "localhost:1"), "expired"),
+    ] {
+        assert!(result.as_ref().is_err_and(|error| error.contains(reason)), "{result:?}");
+    }
+}
+
 #[test]
 fn repeated_intermediate_certificates_cost_little() {
     let mut authorities = vec![self_signed(authority_params("untrusted"))];
