@@ -1,7 +1,7 @@
 //! Fuzzes the connection of an etcd client: HTTP/2 with gRPC, or HTTP/1.1 with JSON. The gateway translates the
 //! messages into requests, and a store executes them.
 
-use crate::websocket;
+use crate::websocket_client;
 use bytes::Bytes;
 use http::Response;
 use iosdb_core::{
@@ -165,9 +165,12 @@ fn json_samples() -> Vec<(&'static str, Vec<u8>)> {
     let pages =
         format!("GET /health HTTP/1.1\r\nHost: h\r\nAccept-Language: en\r\n\r\n{chunked}GET / HTTP/1.0\r\n\r\n");
     let headers = "Origin: http://localhost\r\nCookie: a=b; token=\"a.1\"\r\nSec-WebSocket-Protocol: Bearer, a.1\r\n";
-    let handshake = websocket::handshake("/v3/watch", headers);
+    let handshake = websocket_client::handshake("/v3/watch", headers);
     vec![
-        ("websocket", [handshake.into_bytes(), websocket::text(r#"{"create_request": {"key": "YQ=="}}"#)].concat()),
+        (
+            "websocket",
+            [handshake.into_bytes(), websocket_client::text(r#"{"create_request": {"key": "YQ=="}}"#)].concat(),
+        ),
         ("json-put-and-range", (put + &range).into_bytes()),
         ("json-transaction", post("/v3/kv/txn", &transaction).into_bytes()),
         ("json-watch", watch.into_bytes()),

@@ -30,6 +30,7 @@ pub mod scenario;
 pub mod directory;
 pub mod cluster;
 pub mod mutation;
+mod websocket_client;
 
 /// A fuzz target with valid examples of its input.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,10 @@
 //!
 //! The first byte of an input selects the method, and the second the size of the chunks in which the rest arrives.
 
-use crate::etcd::{CONNECTION, serve_until_idle};
+use crate::{
+    etcd::{CONNECTION, serve_until_idle},
+    websocket_client::{BINARY, CLOSE, CONTINUATION, FINAL, PING, TEXT, frame, handshake, text},
+};
 use iosdb_gateway::{Gateway, Limits};
 use iosdb_store::{Limits as StoreLimits, Store};
 use std::io::Cursor;
@@ -13,14 +16,6 @@ const PATHS: [&str; 6] =
     ["/v3/watch", "/v3/lease/keepalive", "/v3/kv/put", "/v3/kv/txn", "/v3/election/observe", "/v3/auth/authenticate"];
 /// The limit is low, so that short inputs reach it.
 const MESSAGE_BYTES_MAX: usize = 400;
-
-// The first byte of a frame consists of the flag `FINAL` and an opcode.
-const FINAL: u8 = 0x80;
-const CONTINUATION: u8 = 0;
-const TEXT: u8 = 1;
-const BINARY: u8 = 2;
-const CLOSE: u8 = 8;
-const PING: u8 = 9;
 
 /// For any input, the gateway must not panic, must become idle, must send only valid frames with valid JSON, and must
 /// hold no memory after the connection is gone.
@@ -57,26 +52,6 @@ fn check_output(output: Vec<u8>) -> bool {
             other => panic!("the gateway has sent {other:?}"),
         }
     }
-}
-
-pub(crate) fn handshake(path: &str, headers: &str) -> String {
-    format!(
-        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{headers}\r\n"
-    )
-}
-
-/// A client's frame. Its mask is zero, so that mutations can work with the text of the payload.
-fn frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
-    let length = match payload.len() {
-        length @ ..126 => vec![0x80 | length as u8],
-        length => [&[0xfe][..], &(length as u16).to_be_bytes()].concat(),
-    };
-    [&[first_byte][..], &length, &[0; 4], payload].concat()
-}
-
-pub(crate) fn text(payload: &str) -> Vec<u8> {
-    frame(FINAL | TEXT, payload.as_bytes())
 }
 
 /// Sample inputs with their names.
