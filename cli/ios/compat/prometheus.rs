@@ -4,7 +4,7 @@ use crate::{
     etcd_import::Etcd,
     fixture::{
         Cluster, Process, assert_success,
-        http::{complete_metrics, exchange, get, send_request},
+        http::{NOT_COUNTERS_IN_ETCD, complete_metrics, exchange, get, send_request},
         pages::alert_name,
         unique_loopback_address,
     },
@@ -133,14 +133,37 @@ fn each_alert_fires_only_while_its_condition_holds() {
 #[test]
 fn promtool_accepts_metrics_and_rules() {
     let page = tempfile::NamedTempFile::new().unwrap();
-    // These gauges have etcd's names, which end in `_total`. `promtool` allows that suffix only for counters.
-    let gauges = ["mvcc_keys", "watcher", "watch_stream", "pending_events"];
-    let rename = |text: String, name: &&str| text.replace(&format!("{name}_total"), name);
-    fs::write(&page, gauges.iter().fold(complete_metrics(), rename)).unwrap();
+    // `promtool` allows the suffix `_total` only for counters.
+    let rename = |text: String, name: &&str| text.replace(name, name.trim_end_matches("_total"));
+    fs::write(&page, NOT_COUNTERS_IN_ETCD.iter().fold(complete_metrics(), rename)).unwrap();
     let output = tool("promtool").args(["check", "metrics"]).stdin(File::open(&page).unwrap()).output().unwrap();
     assert_success(&output);
     assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_success(&tool("promtool").args(["check", "rules", RULES]).output().unwrap());
+}
+
+/// The metrics that cannot be compared with a new etcd 3.5: they are newer, or their labels depend on ids or on past
+/// events. Each has the names of its labels, as etcd 3.7.1 shows them.
+const RECORDED_FROM_ETCD: [(&str, &[&str]); 11] = [
+    ("etcd_debugging_server_alarms", &["alarm_type", "server_id"]),
+    ("etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", &[]),
+    ("etcd_debugging_server_watch_send_loop_progress_duration_seconds", &[]),
+    ("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", &[]),
+    ("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", &[]),
+    ("etcd_network_known_peers", &["Local", "Remote"]),
+    ("etcd_server_apply_duration_seconds", &["op", "success", "version"]),
+    ("etcd_server_healthchecks_total", &["name", "status", "type"]),
+    ("etcd_server_learner_promote_failures", &["Reason"]),
+    ("etcd_server_range_duration_seconds", &["success"]),
+    ("etcd_server_request_duration_seconds", &["success", "type"]),
+];
+
+/// Whether a series has the name and the labels of a metric in [`RECORDED_FROM_ETCD`].
+fn is_recorded(series: &str) -> bool {
+    let (name, labels) = series.split_once('{').unwrap_or((series, ""));
+    let name = name.trim_end_matches("_sum").trim_end_matches("_count");
+    let labels: Vec<&str> = labels.split(',').filter_map(|label| Some(label.split_once('=')?.0)).collect();
+    RECORDED_FROM_ETCD.contains(&(name, labels.as_slice()))
 }
 
 /// Alerts select series by name and labels, so the names and labels must be spelled as in etcd.
@@ -166,6 +189,6 @@ fn etcd_compatible_series_exist_in_etcd() {
         }
         _ => etcd_page.contains(&format!("\n{series} ")),
     };
-    let unknown: Vec<_> = series.iter().filter(|series| !is_known(series)).collect();
+    let unknown: Vec<_> = series.iter().filter(|series| !is_known(series) && !is_recorded(series)).collect();
     assert!(unknown.is_empty() && series.len() > 20, "{unknown:?} of {series:?}");
 }

@@ -2,6 +2,7 @@
 
 use crate::{
     error::{self, Error},
+    service_counts::ServiceCounts,
     services::METHODS,
 };
 use iosdb_core::{Histogram, Time};
@@ -35,8 +36,7 @@ pub struct CallCounts {
     pub received_bytes: u64,
     /// Bytes of messages to clients, in protobuf.
     pub sent_bytes: u64,
-    /// The ranges, puts and deletions that transactions have executed, in this order.
-    pub nested_operations: [u64; 3],
+    pub services: ServiceCounts,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -46,8 +46,21 @@ pub struct MethodCounts {
     pub sent_messages: u64,
     /// Number of finished calls, indexed by status code.
     pub ended: [u64; CODE_COUNT],
-    /// Call latency. The clock for this measurement advances only with each call of `Gateway::run_iteration`.
-    pub durations: Histogram,
+    /// Element `n` counts the started calls whose client has named its version as 3.`n`.
+    pub started_by_minor_version: [u64; 10],
+    /// Latency of successful calls. The clock for this measurement advances only with each call of
+    /// `Gateway::run_iteration`.
+    pub success_durations: Histogram,
+    pub failure_durations: Histogram,
+}
+
+impl MethodCounts {
+    /// Latency of all calls.
+    pub fn durations(&self) -> Histogram {
+        let mut durations = self.success_durations.clone();
+        durations.add(&self.failure_durations);
+        durations
+    }
 }
 
 /// A call that is counted as started, but not yet as ended.
@@ -61,7 +74,14 @@ pub(crate) struct StartedCall {
 impl Default for CallCounts {
     fn default() -> Self {
         let methods = vec![MethodCounts::default(); METHODS.len()];
-        Self { methods, now: Time::ZERO, failed_writes: 0, received_bytes: 0, sent_bytes: 0, nested_operations: [0; 3] }
+        Self {
+            methods,
+            now: Time::ZERO,
+            failed_writes: 0,
+            received_bytes: 0,
+            sent_bytes: 0,
+            services: ServiceCounts::default(),
+        }
     }
 }
 
@@ -71,13 +91,16 @@ impl CallCounts {
         self.failed_writes += other.failed_writes;
         self.received_bytes += other.received_bytes;
         self.sent_bytes += other.sent_bytes;
-        self.nested_operations.iter_mut().zip(other.nested_operations).for_each(|(sum, count)| *sum += count);
+        self.services.add(&other.services);
         for (sum, counts) in self.methods.iter_mut().zip(&other.methods) {
             sum.started += counts.started;
             sum.received_messages += counts.received_messages;
             sum.sent_messages += counts.sent_messages;
             sum.ended.iter_mut().zip(counts.ended).for_each(|(sum, count)| *sum += count);
-            sum.durations.add(&counts.durations);
+            let versions = sum.started_by_minor_version.iter_mut().zip(counts.started_by_minor_version);
+            versions.for_each(|(sum, count)| *sum += count);
+            sum.success_durations.add(&counts.success_durations);
+            sum.failure_durations.add(&counts.failure_durations);
         }
     }
 
@@ -86,10 +109,19 @@ impl CallCounts {
         METHODS.iter().copied().zip(&self.methods).filter(|(_, counts)| counts.started > 0)
     }
 
-    pub(crate) fn start(&mut self, path: &str) -> StartedCall {
+    /// The counts of the method at `path`, which must be one of [`METHODS`].
+    pub fn method(&self, path: &str) -> &MethodCounts {
+        &self.methods[METHODS.iter().position(|served| *served == path).expect("the method is served")]
+    }
+
+    /// `minor_version` is the single digit after `3.` in the client's version, if the client has sent one.
+    pub(crate) fn start(&mut self, path: &str, minor_version: Option<u8>) -> StartedCall {
         let method = METHODS.iter().position(|served| *served == path);
         if let Some(method) = method {
             self.methods[method].started += 1;
+            if let Some(minor_version) = minor_version {
+                self.methods[method].started_by_minor_version[usize::from(minor_version)] += 1;
+            }
         }
         StartedCall { method, started_at: self.now }
     }
@@ -104,7 +136,8 @@ impl CallCounts {
         let Some(method) = call.method else { return };
         let counts = &mut self.methods[method];
         counts.ended[error.map_or(0, |error| error.code as usize)] += 1;
-        counts.durations.record(self.now.since(call.started_at));
+        let durations = if error.is_none() { &mut counts.success_durations } else { &mut counts.failure_durations };
+        durations.record(self.now.since(call.started_at));
         if error.is_some_and(|error| NO_RESPONSE_ERRORS.contains(&error.kind))
             && WRITE_METHODS.contains(&METHODS[method])
         {

@@ -397,7 +397,7 @@ impl Gateway {
 
     pub fn call_counts(&self) -> CallCounts {
         let mut counts = self.call_counts.clone();
-        counts.nested_operations = self.calls.nested_operations();
+        counts.services = self.calls.service_counts();
         counts
     }
 
@@ -947,7 +947,7 @@ impl Gateway {
     ) {
         let is_probe = || matches!(path, "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/List");
         let scope = self.scope(stream.connection);
-        let started = self.call_counts.start(path);
+        let started = self.call_counts.start(path, options.minor_version);
         let rejection = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
         } else if self.reached_limits.record("calls_max", !self.calls.has_capacity(&caller))

@@ -36,6 +36,9 @@ pub(crate) struct CallOptions {
     pub timeout: Nanos,
     /// Set if the call comes from etcd's Go client, whose rules for retries the gateway relies on.
     pub go_client: Option<GoClient>,
+    /// For metrics: the digit `n`, if the header `client-api-version` is `3.n`. Other values are not kept, so that
+    /// clients cannot create arbitrary series.
+    pub minor_version: Option<u8>,
 }
 
 /// The version of etcd's Go client, which that client sends in the header `client-api-version`.
@@ -62,7 +65,11 @@ impl CallOptions {
         let needs_leader = headers.get(leader_header).is_some_and(|value| value == "true");
         let is_stale = headers.get("ios-read").is_some_and(|value| value == "stale");
         let go_client = headers.get("client-api-version").map(|value| GoClient::parse(value.as_bytes()));
-        Self { needs_leader, is_stale, timeout: timeout.unwrap_or_default(), go_client }
+        let minor_version = match headers.get("client-api-version").map(|value| value.as_bytes()) {
+            Some([b'3', b'.', digit @ b'0'..=b'9']) => Some(digit - b'0'),
+            _ => None,
+        };
+        Self { needs_leader, is_stale, timeout: timeout.unwrap_or_default(), go_client, minor_version }
     }
 
     /// The error that rejects a call because of `cause`, if the call has had no effect. The Go client gets the only

@@ -233,6 +233,10 @@ pub(crate) fn declare_process_metrics(registry: &Registry) {
     gauge("process_virtual_memory_bytes", "Virtual memory of the process", || process_bytes("VmSize:"));
     gauge("process_open_fds", "Open file descriptors", open_files);
     gauge("process_max_fds", "The limit of open file descriptors", open_files_max);
+    gauge("os_fd_used", "The same as `process_open_fds`", open_files);
+    gauge("os_fd_limit", "The same as `process_max_fds`", open_files_max);
+    let help = "The limit of the virtual memory; 2^64 - 1 if there is none";
+    gauge("process_virtual_memory_max_bytes", help, || getrlimit(Resource::As).current.unwrap_or(u64::MAX));
 }
 
 /// The value of the field `name` of `/proc/self/status`, converted from KiB to bytes.

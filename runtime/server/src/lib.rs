@@ -40,6 +40,7 @@ mod event_logger;
 mod observer;
 mod open_files;
 mod opening;
+mod output_stats;
 pub mod overview;
 mod protobuf;
 mod recent;

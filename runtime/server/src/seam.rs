@@ -10,12 +10,12 @@
 
 use crate::overview::Overview;
 use iosdb_core::{
-    Caller, Input, Latencies, Nanos, Output, Revision, SessionId, Unavailability,
+    Caller, Input, Latencies, Nanos, NodeId, Output, Revision, SessionId, Unavailability,
     message::{Certificate, Rejections, Report, Status, Storage, Usage, Utilization},
     permissions::AuthStatus,
     service::Activity,
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The part of a member's status that is cheap enough to pass to the client side in every loop iteration.
 #[derive(Clone, Debug)]
@@ -56,6 +56,9 @@ pub struct Diagnostics {
     pub(crate) rejections: Rejections,
     pub overview: Option<Arc<Overview>>,
     pub(crate) activity: Activity,
+    pub(crate) auth_revision: u64,
+    /// The nodes that are announced or wait to become voters, and whether each is connected to this member.
+    pub(crate) learners: BTreeMap<NodeId, bool>,
     /// The oldest revision that can be read.
     pub(crate) compacted: Revision,
     pub(crate) watches: WatchCounts,

@@ -20,6 +20,7 @@ use crate::{
     observer::Observer,
     open_files,
     opening::{self, StartupServer},
+    output_stats::OutputStats,
     overview::{DoctorFn, OverviewCollector},
     revisions::clock_warning,
     slow::SlowLog,
@@ -379,14 +380,27 @@ fn open<S: Service + Send>(
         config.extension.as_ref().map_or(PayloadDescriber::OPAQUE, |extension| extension.payload_describer());
     let event_logger = NodeEventLogger::new(&metrics);
     let slow_log = SlowLog::new(config.options.slow_request, payload_describer);
+    let output_stats = OutputStats::new(&metrics, &config.options, node.service().oldest_revision());
     let stop = stop.clone();
     let overview = OverviewCollector::new(doctor);
     let is_joining = Directory::is_joining(&config.data);
     let gate =
         GateDriver::start(directory.directory_handle().clone(), metadata, is_joining, config.extension.is_some())
             .map_err(system_error("start a thread"))?;
-    let resources =
-        Resources { gate, event_log, clock, poll, timer, disk, stop, event_logger, slow_log, host_info, overview };
+    let resources = Resources {
+        gate,
+        event_log,
+        clock,
+        poll,
+        timer,
+        disk,
+        stop,
+        event_logger,
+        slow_log,
+        output_stats,
+        host_info,
+        overview,
+    };
     Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker, metrics))
 }
 

@@ -2,7 +2,7 @@
 //! dashboard and the manual use.
 
 use crate::{
-    fixture::http::{complete_metrics, get},
+    fixture::http::{NOT_COUNTERS_IN_ETCD, complete_metrics, get},
     http::start_one_member,
 };
 use std::{
@@ -46,12 +46,16 @@ fn parse_metrics(page: &str) -> Families {
     while let Some(line) = lines.next() {
         if let Some(help) = line.strip_prefix("# HELP ") {
             let (name, text) = help.split_once(' ').unwrap();
-            let has_known_prefix = ["ios_", "process_", "etcd_", "grpc_"].iter().any(|prefix| name.starts_with(prefix));
+            let has_known_prefix =
+                ["ios_", "process_", "etcd_", "grpc_", "os_fd_"].iter().any(|prefix| name.starts_with(prefix));
             assert!(is_valid_name(name) && has_known_prefix && text.ends_with('.'), "{line}");
             let kind = lines.next().unwrap().strip_prefix(&format!("# TYPE {name} ")).expect("TYPE follows HELP");
             assert!(["gauge", "counter", "histogram"].contains(&kind), "{line}: {kind}");
-            let is_gauge_in_etcd = name.starts_with("etcd_debugging_mvcc_") && !name.contains("compaction");
-            assert_eq!(kind == "counter", name.ends_with("_total") && !is_gauge_in_etcd, "{name} is a {kind}");
+            assert_eq!(
+                kind == "counter",
+                name.ends_with("_total") && !NOT_COUNTERS_IN_ETCD.contains(&name),
+                "{name} is a {kind}"
+            );
             current = name.to_owned();
             let previous = families.insert(current.clone(), (kind.to_owned(), BTreeMap::new()));
             assert!(previous.is_none(), "{name} appears twice");

@@ -14,6 +14,7 @@ use crate::{
     limits::{Limits, SMALL_REQUEST_BYTES},
     messages::etcdserverpb::ResponseHeader,
     rejections::Limit,
+    service_counts::ServiceCounts,
     status::{MemberStatus, member_id},
     transport::ReplyPart,
     version::Version,
@@ -67,10 +68,9 @@ impl Call {
         self.shared.borrow().now
     }
 
-    /// Counts an operation that a transaction has executed. `kind` is an index into
-    /// [`crate::CallCounts::nested_operations`].
-    pub fn count_nested_operation(&self, kind: usize) {
-        self.shared.borrow_mut().nested_operations[kind] += 1;
+    /// Updates the counts for metrics.
+    pub fn count(&self, update: impl FnOnce(&mut ServiceCounts)) {
+        update(&mut self.shared.borrow_mut().counts);
     }
 
     pub fn caller(&self) -> &Caller {

@@ -37,6 +37,7 @@ use crate::{
     limits::{Limits, ReachedLimits},
     passwords::{PasswordJob, PasswordResult},
     rejections::Limit,
+    service_counts::ServiceCounts,
     sessions::{StoreRequest, belongs_to_session, watch_connection},
     status::MemberStatus,
     version::Version,
@@ -106,8 +107,8 @@ impl Calls {
         }
     }
 
-    pub fn nested_operations(&self) -> [u64; 3] {
-        self.shared.borrow().nested_operations
+    pub fn service_counts(&self) -> ServiceCounts {
+        self.shared.borrow().counts.clone()
     }
 
     pub fn set_version(&mut self, version: Version) {

@@ -30,6 +30,9 @@ pub const REQUEST_TIMEOUT: Nanos = Nanos::secs(7);
 /// is needed because a request may stay in its session after its caller has disconnected.
 const REQUEST_TIMEOUT_MAX: Nanos = Nanos::secs(60);
 
+/// A linearizable read counts as slow after this long. That is when etcd repeats its request for a read index.
+const SLOW_READ: Nanos = Nanos::millis(500);
+
 fn read_only_error() -> Error {
     Error::with_text(Code::FailedPrecondition, "nothing can be changed while reads are stale")
 }
@@ -43,6 +46,20 @@ struct AbandonOnDrop<'c> {
 impl Drop for AbandonOnDrop<'_> {
     fn drop(&mut self) {
         self.call.shared.borrow_mut().sessions.abandon_write(self.request);
+    }
+}
+
+/// Counts a linearizable read if it has been slow. It does so when dropped, because a client often cancels such a read.
+struct ReadTimer<'c> {
+    call: &'c Call,
+    started_at: Time,
+}
+
+impl Drop for ReadTimer<'_> {
+    fn drop(&mut self) {
+        if self.call.now().since(self.started_at) >= SLOW_READ {
+            self.call.count(|counts| counts.slow_reads += 1);
+        }
     }
 }
 
@@ -136,9 +153,14 @@ impl Call {
         // An urgent request, such as a keep-alive, is not abandoned: executing it late does no harm, and may save the
         // lease.
         let _guard = (!is_urgent).then(|| AbandonOnDrop { call: self, request });
+        let is_linearizable_read = matches!(execution_mode, ExecutionMode::Read(mode) if mode != ReadMode::Stale);
+        let _timer = is_linearizable_read.then(|| ReadTimer { call: self, started_at: self.now() });
         let (Completion::Store(outcome), rejection) = self.completion_or_rejection(request, submission).await else {
             return Err(error::UNEXPECTED_REPLY);
         };
+        if is_linearizable_read && matches!(outcome, Outcome::NotDone { reason: WhyNotDone::Deadline { .. } }) {
+            self.count(|counts| counts.failed_reads += 1);
+        }
         match (&outcome, rejection) {
             (Outcome::NotDone { reason: WhyNotDone::Deadline { .. } }, Some(rejection)) => return Err(rejection),
             (Outcome::NotDone { .. }, _) => {}

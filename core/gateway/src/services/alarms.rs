@@ -70,12 +70,7 @@ pub(super) fn errors(member: &MemberStatus) -> impl Iterator<Item = String> {
 }
 
 fn active_alarms(member: &MemberStatus) -> Vec<Alarm> {
-    let mut alarms = member.usage.alarms.clone();
-    let no_space = Alarm { member: member_id(member.status.node), kind: AlarmKind::NoSpace };
-    if (member.usage.state.exceeds(100) || member.storage == Storage::Full) && !alarms.contains(&no_space) {
-        alarms.push(no_space);
-    }
-    alarms
+    member.usage.active_alarms(member_id(member.status.node), &member.storage)
 }
 
 /// Describes a disk failure other than a full disk. etcd has no alarm for such failures.

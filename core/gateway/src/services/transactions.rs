@@ -401,9 +401,9 @@ impl PartialTxn {
 fn count_operations(call: &Call, transaction: &TxnResponse) {
     for response in transaction.responses.iter().flat_map(|operation| &operation.response) {
         match response {
-            Response::ResponseRange(_) => call.count_nested_operation(0),
-            Response::ResponsePut(_) => call.count_nested_operation(1),
-            Response::ResponseDeleteRange(_) => call.count_nested_operation(2),
+            Response::ResponseRange(_) => call.count(|counts| counts.nested_operations[0] += 1),
+            Response::ResponsePut(_) => call.count(|counts| counts.nested_operations[1] += 1),
+            Response::ResponseDeleteRange(_) => call.count(|counts| counts.nested_operations[2] += 1),
             Response::ResponseTxn(nested) => count_operations(call, nested),
         }
     }

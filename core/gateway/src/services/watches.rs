@@ -139,7 +139,8 @@ impl WatchStream<'_> {
 
     async fn cancel(&mut self, id: i64) {
         if self.remove_watch(id) || self.ended_watches.remove(&id) {
-            self.call.send(&WatchResponse { watch_id: id, canceled: true, ..self.empty_response() }).await;
+            send_without_events(self.call, &WatchResponse { watch_id: id, canceled: true, ..self.empty_response() })
+                .await;
             self.report_progress().await;
         }
     }
@@ -179,7 +180,7 @@ impl WatchStream<'_> {
             let cancel_reason = reason.into_owned();
             let rejection =
                 WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.empty_response() };
-            self.call.send(&rejection).await;
+            send_without_events(self.call, &rejection).await;
             return Ok(());
         }
         let (start, header) = match Revision(create.start_revision.cast_unsigned()) {
@@ -194,7 +195,8 @@ impl WatchStream<'_> {
         let no_deletes = has_filter(FilterType::Nodelete);
         let watch = Watch { keys, previous: create.prev_kv, no_puts, no_deletes, stale: true };
         let id = if create.watch_id == 0 { self.take_auto_id() } else { create.watch_id };
-        self.call.send(&WatchResponse { header, watch_id: id, created: true, ..Default::default() }).await;
+        send_without_events(self.call, &WatchResponse { header, watch_id: id, created: true, ..Default::default() })
+            .await;
         let watch = StreamWatch {
             tag: None,
             reopen_at: Time::ZERO,
@@ -319,7 +321,7 @@ impl WatchStream<'_> {
         watch.progress_target = None;
         if std::mem::take(&mut watch.is_notification_due) && payload.is_empty() {
             watch.reported_revision = Revision(next.0 - 1);
-            self.call.send(&base).await;
+            send_without_events(self.call, &base).await;
         }
         if let Some(pending_progress) = &mut self.pending_progress {
             pending_progress.remove(&id);
@@ -375,7 +377,7 @@ impl WatchStream<'_> {
             self.ended_watches.pop_first();
         }
         self.ended_watches.insert(final_response.watch_id);
-        self.call.send(&WatchResponse { canceled: true, ..final_response }).await;
+        send_without_events(self.call, &WatchResponse { canceled: true, ..final_response }).await;
         self.report_progress().await;
     }
 
@@ -448,7 +450,7 @@ impl WatchStream<'_> {
             Some(revision) => self.call.header(revision),
             None => self.empty_response().header,
         };
-        self.call.send(&WatchResponse { header, watch_id: NO_WATCH, ..Default::default() }).await;
+        send_without_events(self.call, &WatchResponse { header, watch_id: NO_WATCH, ..Default::default() }).await;
     }
 }
 
@@ -484,10 +486,24 @@ fn cancel_reason(denial: &Error) -> String {
     format!("rpc error: code = {:?} desc = {}", denial.code, denial.text)
 }
 
+/// Sends a response that creates or cancels a watch, or reports progress.
+async fn send_without_events(call: &Call, response: &WatchResponse) {
+    let started_at = call.now();
+    call.send(response).await;
+    let duration = call.now().since(started_at);
+    if response.created || response.canceled {
+        call.count(|counts| counts.control_sends.record(duration));
+    } else {
+        call.count(|counts| counts.progress_sends.record(duration));
+    }
+}
+
 /// Sends the events in `payloads` as one response, or in fragments. Sends nothing if there are no events.
 async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], wants_fragments: bool) {
     let mut events = Vec::new();
     let mut size = 0;
+    let mut event_count = 0;
+    let started_at = call.now();
     let held_bytes = payloads.iter().map(Bytes::len).sum();
     call.charge_memory(held_bytes);
     for payload in payloads {
@@ -496,9 +512,10 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
             call.charge_work(translation_work(payload.len())).await;
         }
         let mut encoded = call.encoded_events(payload, encode_events);
-        let mut end = if wants_fragments { 0 } else { encoded.len() };
+        let mut end = 0;
         while end < encoded.len() {
-            if size >= call.limits().fragment_bytes {
+            event_count += 1;
+            if wants_fragments && size >= call.limits().fragment_bytes {
                 call.record_limit_if("fragment_bytes", true);
                 events.extend((end > 0).then(|| encoded.split_to(end)));
                 call.send_with_encoded_fields(
@@ -520,6 +537,14 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
         call.send_with_encoded_fields(base, events).await;
     }
     call.release_memory(held_bytes);
+    let duration = call.now().since(started_at);
+    if let Some(per_event) = duration.0.checked_div(event_count) {
+        call.count(|counts| {
+            counts.sent_events += event_count;
+            counts.event_sends.record(duration);
+            counts.sends_per_event.record(Nanos(per_event));
+        });
+    }
 }
 
 /// Converts the store's events in `payload` to an encoded `WatchResponse` in which only the field `events` is set.

@@ -4,6 +4,7 @@ mod alarms;
 mod callers;
 mod compaction;
 mod costs;
+mod counts;
 mod floods;
 mod http2;
 mod json;

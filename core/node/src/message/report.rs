@@ -226,6 +226,17 @@ impl Usage {
     pub fn database_bytes(&self) -> u64 {
         self.state.used.max(1)
     }
+
+    /// The alarms that operators have raised, and `NOSPACE` for `member` while it is over its quota or its disk is
+    /// full. `member` is an id in etcd's form, and `storage` the state of that member's disk.
+    pub fn active_alarms(&self, member: u64, storage: &Storage) -> Vec<Alarm> {
+        let mut alarms = self.alarms.clone();
+        let no_space = Alarm { member, kind: AlarmKind::NoSpace };
+        if (self.state.exceeds(100) || *storage == Storage::Full) && !alarms.contains(&no_space) {
+            alarms.push(no_space);
+        }
+        alarms
+    }
 }
 
 tagged!(Usage { 1 state, 2 history, 3 keys, 4 leases, 5 alarms, 6 backup });

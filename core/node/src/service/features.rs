@@ -207,7 +207,16 @@ pub trait Costs {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Activity {
     pub granted_leases: u64,
+    /// Element `n` counts the granted leases whose TTL is at most 2^n seconds, and too long for the elements before.
+    pub granted_ttls: [u64; 24],
+    /// The sum of the TTLs of all granted leases.
+    pub granted_ttl_millis: u64,
+    pub renewed_leases: u64,
+    /// Leases that clients have revoked.
+    pub revoked_leases: u64,
     pub expired_leases: u64,
+    /// Bytes of the keys and values of successful puts.
+    pub put_bytes: u64,
     /// Changes of keys that have left the history.
     pub compacted_changes: u64,
 }

@@ -35,6 +35,8 @@ struct Execution<'a> {
     may_rewrite: bool,
     /// Whether [`Operation::AllowLarge`] has been executed, which lifts the limits on the keys of this request.
     is_large: bool,
+    /// Bytes of the keys and values of the puts so far.
+    put_bytes: u64,
 }
 
 impl Store {
@@ -49,6 +51,7 @@ impl Store {
             operation_count: 0,
             may_rewrite: false,
             is_large: false,
+            put_bytes: 0,
         };
         let mut writer = ReplyWriter::new(reply, &self.work_limits, meter);
         let before = self.footprint();
@@ -57,6 +60,8 @@ impl Store {
         if let Err(error) = result.and_then(|()| self.check_prefix_quotas(start)) {
             self.roll_back(start);
             writer.reject(&error);
+        } else {
+            self.activity.0.put_bytes += execution.put_bytes;
         }
         self.meter.charge(meter.reading());
         self.finish_changes(start, execution.revision, (self.bytes + self.history.bytes()).saturating_sub(bytes));
@@ -95,7 +100,10 @@ impl Store {
                 return Err(ExecutionError::Malformed);
             }
             match operation {
-                Operation::Put(put) => self.put(execution, put, writer)?,
+                Operation::Put(put) => {
+                    execution.put_bytes += (put.key.len() + put.value.map_or(0, <[u8]>::len)) as u64;
+                    self.put(execution, put, writer)?;
+                }
                 Operation::If { compares, then, otherwise } => {
                     let succeeded = self.all_compares_hold(compares, writer)?;
                     let branch = if succeeded { then } else { otherwise };
@@ -115,12 +123,17 @@ impl Store {
                 Operation::Refresh { leases } => {
                     let log_time = self.log_time;
                     let charge = |_: &_| execution.meter.charge(2 * work::SEARCH);
-                    let refresh = |lease| self.leases.refresh(lease, log_time).unwrap_or(Nanos::ZERO);
+                    let refresh = |lease| {
+                        let ttl = self.leases.refresh(lease, log_time);
+                        self.activity.0.renewed_leases += u64::from(ttl.is_some());
+                        ttl.unwrap_or(Nanos::ZERO)
+                    };
                     writer.write_refreshed(leases.into_iter().flatten().inspect(charge).map(refresh));
                 }
                 Operation::Revoke { lease } => {
                     self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
                     self.remove_lease(lease, execution.revision);
+                    self.activity.0.revoked_leases += 1;
                     writer.write_done();
                 }
                 Operation::Compact { revision } => {
@@ -370,7 +383,7 @@ impl Store {
         let owner = self.users.identify(execution.context.caller).ok().flatten();
         let id_counter = self.leases.id_counter;
         self.record_in_stream(StreamChange::Grant { lease, ttl, owner, id_counter }, self.revision);
-        self.lease_counts.granted += 1;
+        self.activity.record_grant(ttl);
         writer.write_granted(lease, ttl);
         Ok(())
     }
@@ -399,7 +412,7 @@ impl Store {
             let revision = Revision(self.revision.0 + 1);
             self.timestamps.set_current(ChangeTimestamp { time: self.timestamps.now(), author: Author::LeaseExpiry });
             deleted_count += 1 + self.remove_lease(lease, revision);
-            self.lease_counts.expired += 1;
+            self.activity.0.expired_leases += 1;
             self.finish_changes(start, revision, 0);
         }
     }

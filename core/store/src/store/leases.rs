@@ -70,20 +70,6 @@ impl Expiry {
     }
 }
 
-/// The numbers of leases that this process has granted and expired, for metrics. They are not part of the replicated
-/// state, so any two values compare as equal.
-#[derive(Clone, Copy, Eq, Debug, Default)]
-pub(super) struct LeaseCounts {
-    pub granted: u64,
-    pub expired: u64,
-}
-
-impl PartialEq for LeaseCounts {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
 impl Leases {
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint.wrapping_add(self.id_counter)

@@ -2,6 +2,7 @@
 //!
 //! The [`history`] holds all changes since the last compaction. Reads of old revisions and watches use it.
 
+mod activity;
 mod authors;
 mod capacity;
 mod changes;
@@ -41,6 +42,7 @@ use crate::{
     reply::{self, ReplyWriter},
     request,
 };
+use activity::LocalActivity;
 use alloc::{collections::BTreeSet, string::ToString, sync::Arc, vec::Vec};
 use core::{mem, num::NonZeroU64};
 use entries::Entries;
@@ -58,7 +60,7 @@ use iosdb_core::{
     work::{self, Meter, Work},
 };
 use key::Key;
-use leases::{LeaseCounts, Leases};
+use leases::Leases;
 use timestamps::{PackedTimestamp, Timestamps};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -129,7 +131,7 @@ pub struct Store {
     entries: Entries,
     history: History,
     leases: Leases,
-    lease_counts: LeaseCounts,
+    activity: LocalActivity,
     hash_sum: u64,
     bytes: u64,
     /// The part of `bytes` that counts against the [reserve](quota).
@@ -212,7 +214,7 @@ impl Store {
             entries: Entries::default(),
             history: History::default(),
             leases: Leases::default(),
-            lease_counts: LeaseCounts::default(),
+            activity: LocalActivity::default(),
             hash_sum: 0,
             bytes: 0,
             reserved_bytes: 0,
@@ -385,8 +387,8 @@ impl Service for Store {
     }
 
     fn blank(&self) -> Self {
-        let Self { history_bytes, lease_counts, .. } = *self;
-        Self { history_bytes, lease_counts, ..Self::with_work_limits(self.limits, self.work_limits) }
+        let Self { history_bytes, activity, .. } = *self;
+        Self { history_bytes, activity, ..Self::with_work_limits(self.limits, self.work_limits) }
     }
 
     fn restore(&mut self, part: &[u8]) -> bool {
@@ -547,8 +549,7 @@ impl Costs for Store {
     }
 
     fn activity(&self) -> Activity {
-        let LeaseCounts { granted, expired } = self.lease_counts;
-        Activity { granted_leases: granted, expired_leases: expired, compacted_changes: self.history.first().0 }
+        Activity { compacted_changes: self.history.first().0, ..self.activity.0 }
     }
 
     fn has_garbage(&self) -> bool {

@@ -222,6 +222,8 @@ impl Fixture {
             rejections,
             overview: None,
             activity: Default::default(),
+            auth_revision: 0,
+            learners: BTreeMap::new(),
             compacted: Default::default(),
             watches: Default::default(),
         }

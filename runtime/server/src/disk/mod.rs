@@ -30,7 +30,7 @@ pub(crate) use sync_times::SyncTimes;
 use crate::{
     conditions::STALL_TIMEOUT,
     directory::Directory,
-    metrics::{Gauge, Histogram, Registry, duration_histogram, seconds},
+    metrics::{Counter, Gauge, Histogram, Registry, duration_histogram, seconds},
 };
 use health::DiskHealth;
 use iosdb_core::{DiskAction, DiskResult, FileId, Nanos, OpId, ReadDisk, Time, message::Storage};
@@ -70,6 +70,7 @@ pub(crate) struct Disk {
     times: SyncTimes,
     sync_duration: Histogram,
     snapshot_write_duration: Histogram,
+    log_bytes: Counter,
     pending_operations: Gauge,
     watch: WatcherHandle,
 }
@@ -114,7 +115,14 @@ impl Disk {
         let help = "Time to write and sync a block of a snapshot. No request waits for it";
         let snapshot_write_duration =
             registry.declare("etcd_disk_backend_commit_duration_seconds", help, duration_histogram());
+        let help = "The same as `etcd_disk_backend_commit_duration_seconds`";
+        for name in ["etcd_snap_fsync_duration_seconds", "etcd_snap_db_fsync_duration_seconds"] {
+            registry.add(name, help, snapshot_write_duration.clone());
+        }
+        let help = "The same as `ios_disk_sync_duration_seconds`, because Ios writes and syncs in one operation";
+        registry.add("etcd_disk_wal_write_duration_seconds", help, sync_duration.clone());
         Ok(Self {
+            log_bytes: registry.counter("etcd_disk_wal_write_bytes_total", "Bytes written to the log"),
             sync_duration,
             snapshot_write_duration,
             pending_operations: registry.gauge("ios_disk_operations_pending", "Disk operations in progress"),
@@ -163,6 +171,9 @@ impl Disk {
             (None, DiskAction::Write { file: FileId::Identity, .. }) => WorkerKind::Identity,
             (None, _) => WorkerKind::Layout,
         };
+        if let DiskAction::Write { file: FileId::Segment(_), writes } = &action {
+            self.log_bytes.inc_by(writes.iter().map(|(_, bytes)| bytes.len() as u64).sum());
+        }
         self.outstanding.push((op, file, kind));
         self.pending_operations.set(self.outstanding.len() as u64);
         let worker = self.worker(kind);

@@ -32,6 +32,7 @@ use crate::{
     links::peers::Peers,
     local_reads::QueuedReads,
     observer::Observations,
+    output_stats::OutputStats,
     overview::OverviewCollector,
     seam::{ClientUsage, Diagnostics, MemberStatus, NodeStatus, StatusDetail, WatchCounts},
     slow::{SlowLog, timed_step},
@@ -39,7 +40,7 @@ use crate::{
     usage::Meter,
 };
 use iosdb_core::{
-    DiskAction, Epoch, Fault, Input, Membership, Nanos, Node, NodeEvent, OpId, Output, Time,
+    DiskAction, Epoch, Fault, Input, Membership, Nanos, Node, NodeEvent, NodeId, OpId, Output, Time,
     message::{ClientResponse, Host, PeerMessage, Rejection, Report},
     service::Service,
     wire::Encoder,
@@ -51,7 +52,7 @@ use iosdb_net::{
 use mio::{Events, Poll};
 use std::{
     cell::Cell,
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     io,
     sync::{
         Arc,
@@ -113,6 +114,7 @@ pub(crate) struct EventLoop<S> {
     pub(crate) first_service: Option<first_service::FirstServiceNotifier>,
     pub(crate) local_reads: Option<QueuedReads>,
     slow_log: SlowLog,
+    output_stats: OutputStats,
     host_info: HostInfo,
     monitor: ConditionMonitor,
     /// Collects the reports of all members for the web console.
@@ -123,7 +125,7 @@ pub(crate) struct EventLoop<S> {
     meter: Meter,
     cluster_queries: ClusterQueries,
     relays: relays::Relays,
-    round_trips: std::collections::BTreeMap<iosdb_core::NodeId, crate::recent::RecentSamples<5>>,
+    round_trips: BTreeMap<NodeId, crate::recent::RecentSamples<5>>,
     /// Cluster-wide queries that this member has received, but not replied to yet.
     pending_queries: VecDeque<cluster_queries::PendingQuery>,
     /// The number of requests that the node has rejected because of overload.
@@ -141,6 +143,7 @@ pub(crate) struct Resources {
     pub(crate) event_logger: NodeEventLogger,
     pub(crate) event_log: EventLog,
     pub(crate) slow_log: SlowLog,
+    pub(crate) output_stats: OutputStats,
     pub(crate) host_info: HostInfo,
     pub(crate) overview: OverviewCollector,
     pub(crate) gate: gate::GateDriver,
@@ -202,6 +205,7 @@ impl<S: Service> EventLoop<S> {
             event_logger,
             event_log,
             slow_log,
+            output_stats,
             host_info,
             overview,
             gate,
@@ -225,6 +229,7 @@ impl<S: Service> EventLoop<S> {
             first_service: None,
             local_reads: None,
             slow_log,
+            output_stats,
             host_info,
             monitor: ConditionMonitor::new(),
             overview,
@@ -284,6 +289,9 @@ impl<S: Service> EventLoop<S> {
     fn update_members(&mut self) {
         let members = self.node.addresses();
         self.peers.record_schemes_and_names(&members);
+        for peer in members.keys().filter(|member| **member != self.node.id()) {
+            self.output_stats.add_peer(*peer);
+        }
         let members = members.into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
         self.peers.set_members(self.clock.now(), &members, self.node.membership().reservations, self.node.votes());
         self.peers.set_catching_up(self.node.is_catching_up());
@@ -405,6 +413,8 @@ impl<S: Service> EventLoop<S> {
             rejections: self.usage().rejections,
             overview: self.overview.latest.clone(),
             activity: self.node.service().activity(),
+            auth_revision: self.node.service().auth_status().revision,
+            learners: self.learners(),
             compacted: self.node.service().oldest_revision(),
             watches: self.count_watches(now),
         }
@@ -532,6 +542,13 @@ impl<S: Service> EventLoop<S> {
         report
     }
 
+    /// The nodes that are announced or wait to become voters, and whether each is connected.
+    fn learners(&self) -> BTreeMap<NodeId, bool> {
+        let membership = self.node.membership();
+        let ids = membership.learners.keys().chain(membership.reservations.keys());
+        ids.map(|id| (*id, membership.learners.contains_key(id))).collect()
+    }
+
     /// The resource usage of the client side, with the node's own rejections added.
     fn usage(&self) -> ClientUsage {
         let mut usage = self.clients.usage();
@@ -550,6 +567,7 @@ impl<S: Service> EventLoop<S> {
         for mut output in out.drain(..) {
             self.host_info.elections.observe(now, &output);
             self.audit_log.observe(now, &output);
+            self.output_stats.observe(now, &output);
             if let Output::Reply { connection, response } = &output {
                 self.meter.count_response(now, *connection, response, |tag| self.node.watcher(*connection, tag));
             }
@@ -596,6 +614,7 @@ impl<S: Service> EventLoop<S> {
             }
         }
         self.slow_log.log_step(*step_started_at, now, self.meter.take_heaviest_request().as_deref());
+        self.output_stats.end_step(now.since(*step_started_at), self.node.service().oldest_revision());
         if members_changed {
             self.update_gate(now);
             self.update_members();

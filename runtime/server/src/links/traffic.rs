@@ -1,14 +1,13 @@
 //! Measures the traffic to each peer: bytes, failures and round trips. The metrics use the same names and labels as
 //! etcd's metrics.
 
-use crate::metrics::{Counter, Family, Histogram, Registry, duration_histogram, seconds};
-use iosdb_core::member_id;
+use crate::metrics::{ByPeer, Counter, Family, Histogram, Registry, duration_histogram, peer_label, seconds};
 use iosdb_core::{NodeId, NodeSet, Time, View};
 use std::collections::BTreeMap;
 
-type ByPeer<M> = Family<[(&'static str, String); 1], M>;
-
 pub(crate) struct TrafficMetrics {
+    own_id: NodeId,
+    disconnects: Family<[(&'static str, String); 2], Counter>,
     sent_bytes: ByPeer<Counter>,
     received_bytes: ByPeer<Counter>,
     failures: ByPeer<Counter>,
@@ -23,16 +22,23 @@ pub(super) struct PeerTraffic {
     pub(super) received_bytes: Counter,
     pub(super) failures: Counter,
     pub(super) failed_reads: Counter,
+    pub(super) disconnects: Counter,
     round_trips: Histogram,
     /// The heartbeat that is being timed: its view, its round (the heartbeat's sequence number), and when it was sent.
     timed_heartbeat: Option<(View, u64, Time)>,
 }
 
 impl TrafficMetrics {
-    pub(super) fn new(registry: &Registry) -> Self {
+    pub(super) fn new(own_id: NodeId, registry: &Registry) -> Self {
         let counters = |name, help| registry.declare(name, help, ByPeer::<Counter>::default());
         let round_trips = ByPeer::new_with_constructor(duration_histogram);
         Self {
+            own_id,
+            disconnects: registry.declare(
+                "etcd_network_disconnected_peers_total",
+                "Links to another member that have ended, for any reason",
+                Family::default(),
+            ),
             sent_bytes: counters("etcd_network_peer_sent_bytes_total", "Bytes queued for another member"),
             received_bytes: counters("etcd_network_peer_received_bytes_total", "Bytes read from another member"),
             failures: counters(
@@ -54,14 +60,15 @@ impl TrafficMetrics {
 
     pub(super) fn peer_metrics(&mut self, peer: NodeId) -> &mut PeerTraffic {
         self.peers.entry(peer).or_insert_with(|| {
-            // Format the id as `etcdctl member list` does.
-            let [to, from] = ["To", "From"].map(|label| [(label, format!("{:x}", member_id(peer)))]);
+            let link = [("Local", peer_label(self.own_id)), ("Remote", peer_label(peer))];
+            let [to, from] = ["To", "From"].map(|label| [(label, peer_label(peer))]);
             PeerTraffic {
                 sent_bytes: self.sent_bytes.get_or_create_owned(&to),
                 received_bytes: self.received_bytes.get_or_create_owned(&from),
                 failures: self.failures.get_or_create_owned(&to),
                 failed_reads: self.failed_reads.get_or_create_owned(&from),
                 round_trips: self.round_trips.get_or_create_owned(&to),
+                disconnects: self.disconnects.get_or_create_owned(&link),
                 timed_heartbeat: None,
             }
         })

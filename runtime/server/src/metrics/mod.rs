@@ -14,7 +14,8 @@
 //! `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` regenerates those entries.
 //!
 //! Names that begin with `etcd_` or `grpc_` serve the alerts and dashboards that were written for etcd. Such a metric
-//! exists only if Ios has a quantity with the same meaning as in etcd.
+//! exists only if Ios has a quantity with the same meaning as in etcd. A few of etcd's counters lack the suffix
+//! `_total`, which the encoder adds to every counter. They are declared as gauges, which queries treat alike.
 
 mod status;
 
@@ -24,7 +25,7 @@ pub use prometheus_client::{
 };
 
 use crate::seam::Diagnostics;
-use iosdb_core::Nanos;
+use iosdb_core::{Nanos, NodeId};
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text},
     metrics::{MetricType, TypedMetric, gauge},
@@ -36,6 +37,14 @@ use std::{
 };
 
 pub type Gauge = gauge::Gauge<u64, AtomicU64>;
+
+/// A metric with one series for each peer. The label is `To` or `From`, and its value a [`peer_label`].
+pub(crate) type ByPeer<M> = Family<[(&'static str, String); 1], M>;
+
+/// The id of a member as `etcdctl member list` shows it.
+pub(crate) fn peer_label(member: NodeId) -> String {
+    format!("{:x}", iosdb_core::member_id(member))
+}
 
 /// The metrics of one member. Clones share the same metrics, and can be used on any thread. The lock is taken only to
 /// declare a metric or to render the page.

@@ -1,12 +1,17 @@
 //! The metrics that derive from the status of a member. They are computed for each scrape.
 
-use super::{Latency, Registry};
+use super::{LabeledSeries, Latency, Registry, peer_label, seconds};
 use crate::{conditions, seam::Diagnostics};
 use iosdb_core::{
-    Latencies,
-    message::{Report, ReportedRole, Storage},
+    Latencies, Nanos, member_id,
+    message::{Alarm, AlarmKind, Report, ReportedRole, Storage},
+    service::Activity,
 };
-use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
+use prometheus_client::{
+    encoding::{EncodeMetric, MetricEncoder, NoLabelSet},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+};
+use std::fmt;
 
 /// Name, value and help text. The metric is a counter if its name ends with `_total`, and a gauge otherwise.
 type Row = (&'static str, fn(&Diagnostics) -> u64, &'static str);
@@ -98,6 +103,15 @@ const TABLE: &[Row] = &[
         "Watches that lag behind the revision of this member"),
     ("etcd_debugging_lease_granted_total", |diagnostics| diagnostics.activity.granted_leases,
         "Grants of leases that this process has applied"),
+    ("etcd_debugging_lease_renewed_total", |diagnostics| diagnostics.activity.renewed_leases,
+        "Renewals of leases that this process has applied. In etcd, only the leader counts them"),
+    ("etcd_debugging_lease_revoked_total",
+        |diagnostics| diagnostics.activity.revoked_leases + diagnostics.activity.expired_leases,
+        "Revocations of leases that this process has applied. As in etcd, an expiry counts too"),
+    ("etcd_debugging_mvcc_total_put_size_in_bytes", |diagnostics| diagnostics.activity.put_bytes,
+        "Counts the bytes of the keys and values in the puts that this process has applied"),
+    ("etcd_debugging_auth_revision", |diagnostics| diagnostics.auth_revision,
+        "Rises with each change of users or roles, and when authentication is turned on or off"),
     ("etcd_debugging_server_lease_expired_total", |diagnostics| diagnostics.activity.expired_leases,
         "Expiries of leases that this process has applied. In etcd, only the leader counts them"),
     ("etcd_server_proposals_committed_total", |diagnostics| diagnostics.report.status.commit_index.0,
@@ -151,7 +165,7 @@ impl Diagnostics {
             "version",
             [(&host.version, flag(true))],
         );
-        let id = format!("{:x}", iosdb_core::member_id(status.node));
+        let id = peer_label(status.node);
         registry.declare_labeled(
             "etcd_server_id",
             "The id that `etcdctl` shows, as a label",
@@ -188,7 +202,7 @@ impl Diagnostics {
         let age = ConstGauge::new(backup.map_or(f64::INFINITY, |backup| now.since(backup.time).0 as f64 / 1e9));
         let help = "The age of the last backup that `ios backup` has reported; `+Inf` if there is none";
         registry.add("ios_backup_age_seconds", help, age);
-        let age = ConstGauge::new(report.scrub.age.map_or(f64::INFINITY, super::seconds));
+        let age = ConstGauge::new(report.scrub.age.map_or(f64::INFINITY, seconds));
         let help = "The time since the scrubber's last complete pass, or since the start; `+Inf` if it is off";
         registry.add("ios_scrub_age_seconds", help, age);
         // Alerts divide the used size by the quota. So "no quota" is reported as infinity, because 0 would make those
@@ -203,6 +217,57 @@ impl Diagnostics {
             .map(|(kind, histogram)| (kind, Latency(histogram)));
         let help = "Latency from the arrival of a request to its response, on any port. Refused requests do not count";
         registry.declare_labeled("ios_request_duration_seconds", help, "kind", kinds);
+        let help = "The TTLs of the leases whose grant this process has applied, in seconds";
+        registry.add("etcd_debugging_lease_ttl_total", help, LeaseTtls(self.activity));
+        add_peers(&registry, self);
+        add_alarms(&registry, report);
         registry
+    }
+}
+
+fn add_peers(registry: &Registry, diagnostics: &Diagnostics) {
+    let status = &diagnostics.report.status;
+    let mut links = diagnostics.learners.clone();
+    for member in status.members.iter().chain(&status.reachable) {
+        *links.entry(*member).or_default() |= status.reachable.contains(member);
+    }
+    let series = |member, is_set: bool| {
+        (vec![("Local", peer_label(status.node)), ("Remote", peer_label(member))], ConstGauge::new(u64::from(is_set)))
+    };
+    let known = links.keys().map(|member| series(*member, true));
+    let help = "1 for each member of the cluster, including this one and learners";
+    registry.add("etcd_network_known_peers", help, LabeledSeries(known.collect()));
+    links.remove(&status.node);
+    let active = links.into_iter().map(|(peer, is_linked)| series(peer, is_linked));
+    let help = "1 while this member has a link to that member";
+    registry.add("etcd_network_active_peers", help, LabeledSeries(active.collect()));
+}
+
+fn add_alarms(registry: &Registry, report: &Report) {
+    let member = member_id(report.status.node);
+    let active = report.usage.active_alarms(member, &report.host.storage);
+    let own = [AlarmKind::NoSpace, AlarmKind::Corrupt].map(|kind| Alarm { member, kind });
+    let inactive = own.iter().filter(|alarm| !active.contains(alarm));
+    let series = active.iter().chain(inactive).map(|alarm| {
+        let labels = vec![("alarm_type", alarm.kind.to_string()), ("server_id", format!("{:x}", alarm.member))];
+        (labels, ConstGauge::new(u64::from(active.contains(alarm))))
+    });
+    let help = "1 for each alarm that `etcdctl alarm list` shows at this member";
+    registry.add("etcd_debugging_server_alarms", help, LabeledSeries(series.collect()));
+}
+
+#[derive(Debug)]
+struct LeaseTtls(Activity);
+
+impl EncodeMetric for LeaseTtls {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let Activity { granted_leases, granted_ttls, granted_ttl_millis, .. } = self.0;
+        let bounds = (0..).map(|exponent| seconds(Nanos::secs(1 << exponent)));
+        let buckets: Vec<_> = granted_ttls.into_iter().zip(bounds).map(|(count, bound)| (bound, count)).collect();
+        encoder.encode_histogram::<NoLabelSet>(granted_ttl_millis as f64 / 1e3, granted_leases, &buckets, None)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
     }
 }

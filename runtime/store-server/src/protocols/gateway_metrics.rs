@@ -1,6 +1,7 @@
 //! The metrics of a member's gateways. Each thread that serves clients has a gateway, which keeps its own counters. The
 //! threads publish copies here, and a scrape adds them up.
 
+use super::http::ProbeMetrics;
 use iosdb_gateway::{CallCounts, CompactionCause, Gateway, Limit, REJECTIONS_METRIC, Rejections};
 use iosdb_server::metrics::{Counter, Family, Gauge, Registry};
 use std::{
@@ -24,6 +25,7 @@ struct Counts {
 #[derive(Clone)]
 pub(crate) struct GatewayMetrics {
     registry: Registry,
+    pub(crate) probes: ProbeMetrics,
     counts_by_thread: Arc<Mutex<BTreeMap<usize, Counts>>>,
     connections: Gauge,
     watches: Gauge,
@@ -37,6 +39,7 @@ impl GatewayMetrics {
     pub(crate) fn new(metrics: &Registry) -> Self {
         Self {
             registry: metrics.clone(),
+            probes: ProbeMetrics::new(metrics),
             counts_by_thread: Arc::default(),
             connections: metrics.gauge("ios_http_connections", "Client connections that speak HTTP or gRPC"),
             watches: metrics.gauge("ios_etcd_watches", "Open watches of etcd clients"),

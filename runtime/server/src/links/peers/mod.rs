@@ -219,7 +219,7 @@ impl Peers {
             handshakes: Handshakes::default(),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
-            traffic: TrafficMetrics::new(metrics),
+            traffic: TrafficMetrics::new(own_id, metrics),
             reachability: Reachability::default(),
             unidentified_close_log: LogLimiter::default(),
             rejections: metrics.counter("ios_tls_peer_failures_total", tls_help),
@@ -919,6 +919,7 @@ impl Peers {
                 tracing::debug!(%peer, why = reason, "link down");
                 self.reachability.record_failure(now, peer, reason);
                 self.links.remove(&peer);
+                self.traffic.peer_metrics(peer).disconnects.inc();
                 inputs.push_back(Input::Link { peer, up: false });
                 self.schedule_redial(now, DialTarget::Member(peer));
             }

@@ -7,9 +7,11 @@ mod console;
 mod keys;
 mod overview;
 mod pages;
+mod probe_metrics;
 mod probes;
 mod response;
 mod router;
 
 pub use console::console_file;
+pub(crate) use probe_metrics::ProbeMetrics;
 pub(crate) use router::Router;

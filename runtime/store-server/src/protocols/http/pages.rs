@@ -1,7 +1,8 @@
 //! Decides by its path how an HTTP request is handled, and renders the pages that show the state of the node.
 
-use super::super::call_metrics;
+use super::super::{call_metrics, gateway_metrics::GatewayMetrics};
 use super::{
+    ProbeMetrics,
     command::{self, Command},
     console, keys, overview, probes,
     response::Response,
@@ -13,10 +14,7 @@ use iosdb_gateway::{
     CallCounts, Scope, Version,
     browsers::{self, HttpRules},
 };
-use iosdb_server::{
-    Diagnostics, VERSION, health as checks,
-    metrics::{CONTENT_TYPE, Registry},
-};
+use iosdb_server::{Diagnostics, VERSION, health as checks, metrics::CONTENT_TYPE};
 
 /// How to handle a request. Each route that exposes node state specifies the authorization it requires.
 pub(super) enum Route {
@@ -47,6 +45,7 @@ pub(super) fn route(
     lacks_login: bool,
     http_rules: &HttpRules,
     etcd_version: Version,
+    metrics: &ProbeMetrics,
 ) -> Route {
     let path = request.uri().path();
     let is_key = path.starts_with(keys::PREFIX);
@@ -91,7 +90,7 @@ pub(super) fn route(
         // Metrics need a login, except at the monitoring address, where no TLS would protect the password.
         "/metrics" if scope != Scope::Monitoring => return Route::Render(Some(ClusterPermission::Monitor)),
         "/metrics" | "/readyz" | "/health" => return Route::Render(None),
-        "/livez" => probes::livez(request.uri()),
+        "/livez" => probes::livez(request.uri(), metrics),
         "/version" => version(etcd_version),
         "/overview" => match browsers::check(request, http_rules, Access::Read) {
             Ok(()) => return Route::Render(Some(ClusterPermission::Monitor)),
@@ -115,28 +114,36 @@ fn check_scope(scope: Scope) -> Result<(), Response> {
 }
 
 /// The page for a request with the route [`Route::Render`].
-pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, calls: &CallCounts, registry: &Registry) -> Response {
+pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, calls: &CallCounts, metrics: &GatewayMetrics) -> Response {
     match uri.path() {
-        "/metrics" => Response::text(200, registry.render(diagnostics, &call_metrics::metrics(calls)))
+        "/metrics" => Response::text(200, metrics.registry().render(diagnostics, &call_metrics::metrics(calls)))
             .with_content_type(CONTENT_TYPE),
-        "/health" => health(uri, &diagnostics.report),
+        "/health" => health(uri, &diagnostics.report, &metrics.probes),
         "/overview" => overview::render(diagnostics.overview.as_deref()),
-        _ => probes::readyz(uri, &diagnostics.report),
+        _ => probes::readyz(uri, &diagnostics.report, &metrics.probes),
     }
 }
 
 /// The response to any request while the member is opening: it is still reading its state, or cannot bind its address
 /// yet. Metrics are not served, because they are not valid yet.
-pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version, lacks_data: bool) -> Response {
+pub(super) fn while_opening(
+    request: &Request<Bytes>,
+    etcd_version: Version,
+    lacks_data: bool,
+    metrics: &ProbeMetrics,
+) -> Response {
     let reason = match lacks_data {
         true => "the data directory is empty: this member waits for a cluster to join",
         false => "opening: this member is reading its state or waiting for its own address",
     };
     match request.uri().path() {
-        path if probes::is_subpath(path, "/livez") => probes::livez(request.uri()),
+        path if probes::is_subpath(path, "/livez") => probes::livez(request.uri(), metrics),
         "/version" => version(etcd_version),
-        "/health" => Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}"))
-            .with_content_type("application/json"),
+        "/health" => {
+            metrics.record_health(false);
+            Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}"))
+                .with_content_type("application/json")
+        }
         path if path.starts_with("/request") || path.starts_with(keys::PREFIX) => {
             Response::text(503, format!("not done: {reason}"))
         }
@@ -153,9 +160,10 @@ fn version(version: Version) -> Response {
 }
 
 /// The response to `/health`, in etcd's format, where `health` is a string, not a boolean.
-fn health(uri: &Uri, report: &Report) -> Response {
+fn health(uri: &Uri, report: &Report, metrics: &ProbeMetrics) -> Response {
     let extra = checks::health(report).into_iter().filter(|check| !probes::is_excluded(uri, check.name));
     let failure = probes::included_checks(uri, report).into_iter().chain(extra).find_map(|check| check.failure);
+    metrics.record_health(failure.is_none());
     let (status, health) = if failure.is_none() { (200, "true") } else { (503, "false") };
     let body = serde_json::json!({"health": health, "reason": failure.unwrap_or_default()}).to_string();
     Response::text(status, body).with_content_type("application/json")

@@ -3,15 +3,16 @@
 //! Each etcd check maps to a group of the checks in [`checks::readiness`], so that probes written for etcd work
 //! unchanged.
 
-use super::response::Response;
+use super::{ProbeMetrics, response::Response};
 use http::Uri;
 use iosdb_core::message::{Report, ReportedRole};
 use iosdb_server::health::{self as checks, Check};
 
 const DATA_CORRUPTION: &str = "data_corruption";
-const SERIALIZABLE_READ: &str = "serializable_read";
+pub(super) const SERIALIZABLE_READ: &str = "serializable_read";
 const LINEARIZABLE_READ: &str = "linearizable_read";
 const NON_LEARNER: &str = "non_learner";
+pub(super) const ETCD_CHECKS: [&str; 4] = [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER];
 
 /// The name of the etcd check whose group includes `check`. A running member can serve serializable reads unless it is
 /// quarantined.
@@ -53,36 +54,43 @@ pub(super) fn is_subpath(path: &str, page: &str) -> bool {
     path.strip_prefix(page).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-pub(super) fn readyz(uri: &Uri, report: &Report) -> Response {
+pub(super) fn readyz(uri: &Uri, report: &Report, metrics: &ProbeMetrics) -> Response {
     let etcd_checks = |ios_checks: &[Check]| {
-        [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER].map(|name| {
+        ETCD_CHECKS.map(|name| {
             let mut in_group = ios_checks.iter().filter(|check| etcd_check_group(check, report) == Some(name));
             Check { name, failure: in_group.find_map(|check| check.failure.clone()) }
         })
     };
     if let Some(name) = uri.path().strip_prefix("/readyz/") {
         let ios_checks = checks::readiness(report);
-        return single_check(uri, name, etcd_checks(&ios_checks).into_iter().chain(ios_checks).collect());
+        let checks = etcd_checks(&ios_checks).into_iter().chain(ios_checks).collect();
+        return single_check(uri, "readyz", name, checks, metrics);
     }
     let ios_checks = included_checks(uri, report);
-    let groups = etcd_checks(&ios_checks).into_iter().filter(|check| !is_excluded(uri, check.name));
-    respond(uri, &groups.collect::<Vec<_>>(), &ios_checks)
+    let groups: Vec<_> = etcd_checks(&ios_checks).into_iter().filter(|check| !is_excluded(uri, check.name)).collect();
+    metrics.record_checks("readyz", &groups);
+    respond(uri, &groups, &ios_checks)
 }
 
-pub(super) fn livez(uri: &Uri) -> Response {
+pub(super) fn livez(uri: &Uri, metrics: &ProbeMetrics) -> Response {
     let mut checks = vec![Check { name: SERIALIZABLE_READ, failure: None }];
     if let Some(name) = uri.path().strip_prefix("/livez/") {
-        return single_check(uri, name, checks);
+        return single_check(uri, "livez", name, checks, metrics);
     }
     checks.retain(|check| !is_excluded(uri, check.name));
+    metrics.record_checks("livez", &checks);
     respond(uri, &[], &checks)
 }
 
 /// The result of the check with this name. As in etcd, `?exclude` has no effect here.
-fn single_check(uri: &Uri, name: &str, checks: Vec<Check>) -> Response {
+fn single_check(uri: &Uri, probe: &'static str, name: &str, checks: Vec<Check>, metrics: &ProbeMetrics) -> Response {
     let names: Vec<&str> = checks.iter().map(|check| check.name).collect();
     match checks.into_iter().find(|check| check.name == name) {
-        Some(check) => respond(uri, &[], &[check]),
+        Some(check) => {
+            let checks = [check];
+            metrics.record_checks(probe, &checks);
+            respond(uri, &[], &checks)
+        }
         None => Response::text(404, format!("unknown check; the checks are {}", names.join(", "))),
     }
 }

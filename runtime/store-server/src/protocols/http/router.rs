@@ -66,7 +66,7 @@ impl Router {
         for HttpRequest { id, scope, caller, request } in gateway.take_requests() {
             let lacks_login = gateway.is_auth_enabled() && caller.borrowed().user().is_none();
             let is_public = self.has_public_metrics && request.uri().path() == "/metrics";
-            match pages::route(&request, scope, lacks_login, gateway.http_rules(), self.version) {
+            match pages::route(&request, scope, lacks_login, gateway.http_rules(), self.version, &self.metrics.probes) {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
                 Route::Render(Some(permission)) if gateway.is_auth_enabled() && !is_public => {
                     self.unchecked_pages.insert(id, request.uri().clone());
@@ -92,7 +92,10 @@ impl Router {
     /// Responds to new requests while the member is starting.
     pub(crate) fn route_without_node(&self, gateway: &mut Gateway, lacks_data: bool) {
         for HttpRequest { id, request, .. } in gateway.take_requests() {
-            gateway.respond_to(id, pages::while_opening(&request, self.version, lacks_data).into_http());
+            gateway.respond_to(
+                id,
+                pages::while_opening(&request, self.version, lacks_data, &self.metrics.probes).into_http(),
+            );
         }
     }
 
@@ -113,7 +116,7 @@ impl Router {
         let mut metrics = None;
         let mut overview = None;
         for (id, uri) in self.pending_pages.drain(..) {
-            let render = || pages::render(&uri, diagnostics, &calls, self.metrics.registry()).into_http();
+            let render = || pages::render(&uri, diagnostics, &calls, &self.metrics).into_http();
             let page = match uri.path() {
                 "/metrics" => metrics.get_or_insert_with(render).clone(),
                 "/overview" => overview.get_or_insert_with(render).clone(),
