@@ -151,7 +151,7 @@ fn restart_all(cluster: &mut Cluster, binary: &Path) {
 
 #[test]
 fn a_restored_cluster_has_short_revisions_unless_an_old_member_starts_it() {
-    let old = &old_binary();
+    let old: &Path = &old_binary();
     let new = Path::new(IOS);
     let original = start_old_cluster(old);
     original.ios(old, "backup ios.backup");
