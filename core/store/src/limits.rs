@@ -5,6 +5,9 @@ use iosdb_core::work::Work;
 /// Maximum bytes of entries in one reply. A range that does not fit returns the key at which to continue.
 pub const REPLY_MAX: usize = 2 << 20;
 
+/// The highest limit on the length of a request that a member can be configured with: 10.5 MiB.
+pub const REQUEST_BYTES_HIGHEST: usize = 21 << 19;
+
 /// Limits that are part of the replicated behaviour: if one member had different values, replicas would diverge. Every
 /// server uses the defaults. The simulator lowers them, because its data never reaches the defaults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -213,10 +213,14 @@ pub enum KvCommand {
     /// several requests. After a failure, run it again with the same revision to write the rest.
     #[command(before_help = "Examples:\n  ios undo 17\n  ios undo 17..20 --prefix conf/ --yes")]
     Undo(Undo),
-    /// Give the keys with a prefix the state that they had earlier
+    /// Give keys the state that they had earlier
     ///
-    /// Keys that did not exist then are deleted. Otherwise, this works like `ios undo`.
-    #[command(before_help = "Examples:\n  ios revert conf/ --to 10m\n  ios revert conf/ --to 17 --dry-run")]
+    /// Keys that did not exist then are deleted, unless --missing-only is given. All keys are written in one
+    /// transaction. If they do not fit, the command says so first, and restores them in the order of their creation.
+    /// If a prefix, key or pattern selects no key, nothing is written, and the exit code is 4; for a single prefix
+    /// without --missing-only or --exclude, that is only a warning. Otherwise, this works like `ios undo`.
+    #[command(before_help = "Examples:\n  ios revert conf/ --to 10m\n  ios revert conf/ jobs/ --to 17 --dry-run\n  \
+                             ios revert --pattern 'users/*/photos/' --missing-only --to 10m")]
     Revert(Revert),
     /// Discard the history before a revision. Older revisions can no longer be read
     #[command(before_help = "Example:\n  ios compact 2")]
@@ -400,12 +404,25 @@ fn parse_revisions(text: &str) -> Result<Revisions, String> {
 
 #[derive(Args, Clone, Debug)]
 pub struct Revert {
-    /// Prefix of the keys
-    #[arg(required_unless_present = "all")]
-    pub prefix: Option<OsString>,
+    /// Prefixes of the keys. A * has no special meaning here
+    #[arg(value_name = "PREFIX", required_unless_present_any = ["all", "keys", "patterns"])]
+    pub prefixes: Vec<OsString>,
+    /// Revert exactly this key. May be repeated
+    #[arg(long = "key", value_name = "KEY")]
+    pub keys: Vec<OsString>,
+    /// Revert the keys that begin with this pattern, in which `*` stands for any text, including slashes. Write `\*`
+    /// for an asterisk, and `\\` for a backslash. May be repeated
+    #[arg(long = "pattern", value_name = "PATTERN")]
+    pub patterns: Vec<OsString>,
     /// Revert all keys
-    #[arg(long, conflicts_with = "prefix")]
+    #[arg(long, conflicts_with_all = ["prefixes", "keys", "patterns"])]
     pub all: bool,
+    /// Leave out the keys that begin with this pattern. May be repeated
+    #[arg(long = "exclude", value_name = "PATTERN")]
+    pub excluded: Vec<OsString>,
+    /// Only recreate keys that do not exist now; overwrite and delete nothing
+    #[arg(long)]
+    pub missing_only: bool,
     /// The state to return to: a revision (17), an age (10m) or a time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, value_name = "WHEN")]
     pub to: PointInTime,

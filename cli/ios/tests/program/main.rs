@@ -55,6 +55,7 @@ mod overload;
 mod persistence;
 mod readme;
 mod recover;
+mod revert;
 mod linearizability;
 mod rust_async;
 mod rust_locks;

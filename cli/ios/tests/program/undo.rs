@@ -8,7 +8,7 @@ use crate::fixture::{
 use serde_json::{Value, json};
 
 /// Starts a cluster of one member, and runs each of `lines` as a transaction.
-fn cluster_after_transactions(lines: &[&str]) -> Cluster {
+pub fn cluster_after_transactions(lines: &[&str]) -> Cluster {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     lines.iter().for_each(|line| _ = cluster.ios(&["txn", line]));
@@ -17,7 +17,7 @@ fn cluster_after_transactions(lines: &[&str]) -> Cluster {
 
 /// Runs `ios` with the arguments in `line`. Checks its exit code, and that its output contains `expected_text`.
 #[track_caller]
-fn assert_exit_and_output(cluster: &Cluster, line: &str, expected_code: i32, expected_text: &str) {
+pub fn assert_exit_and_output(cluster: &Cluster, line: &str, expected_code: i32, expected_text: &str) {
     let (code, text) =
         exit_code_and_output(cluster.command(&line.split(' ').collect::<Vec<_>>()).env("IOS_TIMEOUT", "15s"));
     assert!(code == expected_code && text.contains(expected_text), "{line}: {code}, {text}");

@@ -48,12 +48,14 @@ pub enum Action {
     /// The key belongs to a lock, an election or a semaphore.
     Lock,
     TooLarge,
+    /// The key exists in another state, and the revert only recreates missing keys. Members never send this action.
+    Exists,
 }
 
 impl Action {
-    const ALL: [Action; 7] = {
+    const ALL: [Action; 8] = {
         use Action::*;
-        [Restore, Delete, Conflict, Leased, LeaseEnded, Lock, TooLarge]
+        [Restore, Delete, Conflict, Leased, LeaseEnded, Lock, TooLarge, Exists]
     };
 
     pub fn writes(self) -> bool {
@@ -61,7 +63,7 @@ impl Action {
     }
 
     pub fn name(self) -> &'static str {
-        ["restore", "delete", "conflict", "leased", "lease-ended", "lock", "too-large"][self as usize]
+        ["restore", "delete", "conflict", "leased", "lease-ended", "lock", "too-large", "exists"][self as usize]
     }
 
     /// The reason why the key is left alone, or `None` if the undo changes the key.
@@ -73,6 +75,7 @@ impl Action {
             Action::LeaseEnded => "its lease has ended",
             Action::Lock => "it belongs to a lock, an election or a semaphore",
             Action::TooLarge => "its write exceeds a size limit",
+            Action::Exists => "it exists, but has changed",
         })
     }
 

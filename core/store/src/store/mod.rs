@@ -39,6 +39,7 @@ use crate::{
     List, Metadata, Operation, Pair, Watch, WorkLimits,
     auth::ROOT,
     encode_list, is_refresh,
+    limits::REQUEST_BYTES_HIGHEST,
     reply::{self, ReplyWriter},
     request,
 };
@@ -87,7 +88,12 @@ impl Limits {
     /// The highest configurable limits: 10 MiB for a key or a value, and 10.5 MiB for a request. Clients use these,
     /// because they do not know a member's actual limits.
     pub fn highest() -> Self {
-        Self { key_bytes_max: 10 << 20, value_bytes_max: 10 << 20, request_bytes_max: 21 << 19, ..Self::default() }
+        Self {
+            key_bytes_max: 10 << 20,
+            value_bytes_max: 10 << 20,
+            request_bytes_max: REQUEST_BYTES_HIGHEST,
+            ..Self::default()
+        }
     }
 }
 

@@ -8,17 +8,19 @@
 use super::{Action, Content, Step};
 use crate::{
     Codec, Compare, Cursor, ExecutionError, Keys, List, Operation, OperationReply, Relation, Reply, ReplyError,
-    ReplySummary, Target, Transaction,
+    ReplySummary, Target, Transaction, encode_list,
 };
 use alloc::{collections::VecDeque, vec, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{Revision, service::Access};
 
-const BATCH_STEPS_MAX: usize = 1000;
+pub(super) const BATCH_STEPS_MAX: usize = 1000;
 /// Maximum total size of a batch's steps. A batch of one step may be larger. A request contains each key twice, in the
 /// condition and in the write, and must fit into the 512 KiB that every member accepts. Drivers merge consecutive
 /// pages of a plan while the result is shorter than this limit, so that a small undo is one atomic batch.
 pub const BATCH_BYTES_MAX: usize = 200 << 10;
+/// Every member accepts a request of this length.
+const ACCEPTED_REQUEST_BYTES: usize = 512 << 10;
 
 /// Writes the steps of one page of a plan, and records the result of each.
 #[derive(Clone, Debug)]
@@ -31,6 +33,8 @@ pub struct Applier {
     /// keys.
     unverified: Vec<usize>,
     batch_steps_max: usize,
+    batch_bytes_max: usize,
+    is_split: bool,
     revision: Option<Revision>,
 }
 
@@ -46,12 +50,49 @@ impl Applier {
             steps.push((rest.split_to(length), action));
         }
         let unwritten = (0..steps.len()).filter(|position| steps[*position].1.writes()).collect();
-        Self { steps, unwritten, unverified: Vec::new(), batch_steps_max: BATCH_STEPS_MAX, revision: None }
+        Self {
+            steps,
+            unwritten,
+            unverified: Vec::new(),
+            batch_steps_max: BATCH_STEPS_MAX,
+            batch_bytes_max: BATCH_BYTES_MAX,
+            is_split: false,
+            revision: None,
+        }
+    }
+
+    /// Like [`Applier::new`], but writes all steps in one batch, and so in one revision, unless that batch is rejected
+    /// as too large. [`WriteOrder`](super::WriteOrder) says which steps a request can hold.
+    pub fn for_one_transaction(page: &Bytes) -> Self {
+        Self { batch_steps_max: usize::MAX, batch_bytes_max: usize::MAX, ..Self::new(page) }
+    }
+
+    /// A read that is as long as the next request. A client does not know the limits of a member, but the member
+    /// rejects this read as too large if that request is too long. Returns `None` if every member accepts its length.
+    pub fn size_probe(&self) -> Option<Bytes> {
+        let (_, request) = self.request().filter(|(_, request)| request.len() > ACCEPTED_REQUEST_BYTES)?;
+        // The condition names a key of the plan, so the user has the permission to read it.
+        let key = self.step(*self.unwritten.front()?).key;
+        let probe =
+            |padding: &[u8]| encode_list(&[Transaction::default().when(Compare::value(key, padding)).operation()]);
+        let padding = vec![0; request.len().saturating_sub(probe(b"").len())];
+        Some(probe(&padding).into())
+    }
+
+    /// Whether a batch of writes was rejected as too large, and has been replaced by smaller ones.
+    pub fn is_split(&self) -> bool {
+        self.is_split
     }
 
     /// All steps. Once [`Applier::request`] returns `None`, each step's action is the result of that step.
     pub fn steps(&self) -> impl Iterator<Item = Step<'_>> {
         (0..self.steps.len()).map(|position| self.step(position))
+    }
+
+    /// The steps that the plan would write, each with its action as in [`Applier::steps`].
+    pub fn planned_writes(&self) -> impl Iterator<Item = Step<'_>> {
+        let positions = (0..self.steps.len()).filter(|position| self.planned_step(*position).action.writes());
+        positions.map(|position| self.step(position))
     }
 
     /// The store's revision after the last batch.
@@ -105,6 +146,7 @@ impl Applier {
     /// large is skipped, so that one key cannot block the rest.
     pub fn on_too_large(&mut self) {
         let count = if self.unverified.is_empty() { self.batch_len() } else { self.unverified.len() };
+        self.is_split |= self.unverified.is_empty() && count > 1;
         self.unverified.drain(..).rev().for_each(|position| self.unwritten.push_front(position));
         if count > 1 {
             self.batch_steps_max = count / 2;
@@ -130,8 +172,11 @@ impl Applier {
     }
 
     fn step(&self, position: usize) -> Step<'_> {
-        let (encoded, action) = &self.steps[position];
-        Step { action: *action, ..List::new(encoded).items().next().expect("it was decoded before") }
+        Step { action: self.steps[position].1, ..self.planned_step(position) }
+    }
+
+    fn planned_step(&self, position: usize) -> Step<'_> {
+        List::new(&self.steps[position].0).items().next().expect("it was decoded before")
     }
 
     fn batch_len(&self) -> usize {
@@ -139,7 +184,7 @@ impl Applier {
         let fits = |position: &&usize| {
             let is_first = bytes == 0;
             bytes += self.steps[**position].0.len();
-            is_first || bytes <= BATCH_BYTES_MAX
+            is_first || bytes <= self.batch_bytes_max
         };
         self.unwritten.iter().take(self.batch_steps_max).take_while(fits).count()
     }

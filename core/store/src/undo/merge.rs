@@ -111,7 +111,7 @@ impl Merge {
 
 /// Splits off and returns the first part of `keys`: the part that `page` covers. `page` is the reply to a read of
 /// `keys`. Afterwards `keys` holds the rest, or `None` if the page covers everything.
-fn take_covered(keys: &mut Option<KeyRange>, page: &RangeResult<'_>) -> Option<KeyRange> {
+pub(super) fn take_covered(keys: &mut Option<KeyRange>, page: &RangeResult<'_>) -> Option<KeyRange> {
     let mut covered = keys.take()?;
     if page.more {
         *keys = Some(KeyRange { first: page.next.to_vec(), end: covered.end.replace(page.next.to_vec()) });

@@ -2,9 +2,10 @@
 //!
 //! A *plan* is a list of [`Step`]s in the order of their keys. A [`Planner`] derives a plan from the store's history,
 //! and a [`Merge`] computes a plan by comparing the store with another store, such as an archive. An [`Applier`] writes
-//! one page of a plan.
+//! one page of a plan. A [`RevertPlanner`] uses a `Planner` or a `Merge` for the keys that match some patterns, and
+//! decides the order of the writes.
 //!
-//! None of these three types has a clock or a connection. Each has a method `request` that returns the next request. A
+//! None of these types has a clock or a connection. Each has a method `request` that returns the next request. A
 //! driver sends that request and passes the reply back. After a failure or an unknown outcome, the driver sends the
 //! same request again. `ios`, the gateway and the simulator are such drivers, so they all run the same code.
 //!
@@ -13,7 +14,10 @@
 
 mod applier;
 mod merge;
+mod order;
 mod planner;
+mod revert;
+mod selection;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +27,10 @@ pub use crate::{
 };
 pub use applier::{Applier, BATCH_BYTES_MAX};
 pub use merge::{Merge, Side};
+pub use order::{PlannedWrite, WriteOrder};
 pub use planner::Planner;
+pub use revert::{EarlierState, RevertOptions, RevertPlanner};
+pub use selection::{BadEscape, Pattern, Selection};
 
 use crate::{Pair, locks::lock_request_of};
 use iosdb_core::{LeaseId, Revision};
@@ -40,6 +47,8 @@ pub struct Counts {
     /// Keys that are left alone because they have a lease, had a lease that no longer exists, or belong to a lock.
     pub leased: u64,
     pub too_large: u64,
+    /// See [`Action::Exists`]. These keys do not count as skipped, because the user has asked to keep them.
+    pub existing: u64,
 }
 
 impl Counts {
@@ -50,6 +59,7 @@ impl Counts {
             Action::Conflict => &mut self.conflicts,
             Action::Leased | Action::LeaseEnded | Action::Lock => &mut self.leased,
             Action::TooLarge => &mut self.too_large,
+            Action::Exists => &mut self.existing,
         } += 1;
     }
 

@@ -1,7 +1,9 @@
 //! Tests that plan and apply an undo, on a store that returns three keys per page. Undo under faults is tested in the
 //! simulator.
 
-use super::{Applier, Merge, Planner, Scope, Side, Step};
+use super::{
+    Applier, EarlierState, Merge, Pattern, Planner, RevertOptions, RevertPlanner, Scope, Selection, Side, Step,
+};
 use crate::{ExecutionError, Keys, Limits, List, Operation, ReplyError, Store, WorkLimits, encode_list, text};
 use alloc::{format, string::String, vec::Vec};
 use bytes::Bytes;
@@ -70,6 +72,27 @@ impl Cluster {
     fn undo(&mut self, scope: Scope) -> String {
         let plan = self.plan(scope).unwrap();
         self.finish(Applier::new(&plan))
+    }
+
+    /// Reverts `patterns` to `archive`, or else to revision `to`. Describes the plan, the order of its writes, and the
+    /// patterns without a match.
+    fn revert(&mut self, patterns: &[&str], to: u64, mut archive: Option<Cluster>, missing_only: bool) -> [String; 3] {
+        let included = patterns.iter().map(|pattern| Pattern::parse(pattern.as_bytes()).unwrap()).collect();
+        let selection = Selection::new(included, alloc::vec![Pattern::prefix(b"r/events/")]);
+        let earlier_state = if archive.is_some() { EarlierState::Archive } else { EarlierState::History(Revision(to)) };
+        let mut planner =
+            RevertPlanner::new(selection, earlier_state, RevertOptions { missing_only, with_leases: false });
+        let mut plan = Vec::new();
+        while let Some((side, request)) = planner.request() {
+            let store = if side == Side::Source { archive.as_mut().unwrap() } else { &mut *self };
+            let reply = store.send_request(Access::Read, &request);
+            plan.extend(planner.on_reply(store.0.revision(), &reply).unwrap());
+        }
+        let unmatched: Vec<&str> = planner.unmatched_patterns().map(|position| patterns[position]).collect();
+        let order = planner.into_write_order();
+        let writes = order.single_transaction().unwrap().iter();
+        let steps: Bytes = writes.flat_map(|write| &plan[write.location.clone()]).copied().collect();
+        [show(List::new(&plan).items()), self.finish(Applier::for_one_transaction(&steps)), unmatched.join(" ")]
     }
 
     fn state(&self) -> String {
@@ -172,4 +195,67 @@ fn a_plan_from_a_merge_with_another_store_equals_the_plan_from_the_history() {
     assert_eq!(show(List::new(&steps).items()), show(List::new(&expected).items()));
     cluster.finish(Applier::new(&steps.into()));
     assert_eq!(cluster.state(), "b=1 c=1 d=1 m=1 o=1 p=1");
+}
+
+/// A store at revision 6 with the namespaces `a` and `b`, and the same store after a mistake in `a`.
+fn before_and_after_a_mistake() -> (Cluster, Cluster) {
+    let before = Cluster::after(&[
+        "put r/ns/a 1; put r/ns/b 1",
+        "put r/sets/a/x 1; put r/sets/b/x 1",
+        "put r/pods/a/x 1; put r/events/a/x 1 --lease 7; put r/maps/a/kept 1; put r/maps/a/same 1",
+        "put r/group/dbs/a/x 1",
+        "put r/sets/a/x 2",
+    ]);
+    let mut after = before.clone();
+    after.run(&[
+        "delete r/ns/a; delete r/sets/a/x; delete r/pods/a/x; delete r/events/a/x; delete r/group/dbs/a/x",
+        "delete r/sets/b/x; delete r/maps/a/kept",
+        "put r/maps/a/kept 2; put r/apps/a/new 2; put r/maps/b/new 2",
+    ]);
+    (before, after)
+}
+
+#[test]
+fn a_revert_of_missing_keys_restores_them_in_the_order_of_creation_and_can_be_repeated() {
+    for uses_archive in [false, true] {
+        let (before, mut cluster) = before_and_after_a_mistake();
+        let archive = uses_archive.then_some(before);
+        let patterns = ["r/*/a/", "r/ns/a", "r/maps/a/same", "r/apps/", "r/events/"];
+        let [plan, writes, unmatched] = cluster.revert(&patterns, 6, archive.clone(), true);
+        assert_eq!(
+            plan,
+            "restore r/group/dbs/a/x, exists r/maps/a/kept, restore r/ns/a, restore r/pods/a/x, restore r/sets/a/x"
+        );
+        assert_eq!(writes, "restore r/ns/a, restore r/sets/a/x, restore r/pods/a/x, restore r/group/dbs/a/x");
+        assert_eq!(unmatched, "r/apps/ r/events/");
+        assert_eq!(cluster.revert(&patterns[..2], 6, archive, true), ["exists r/maps/a/kept", "", ""]);
+        assert_eq!(cluster.0.revision(), Revision(10));
+    }
+}
+
+#[test]
+fn a_full_revert_of_patterns_deletes_newer_keys_last_and_only_if_they_match() {
+    for uses_archive in [false, true] {
+        let (before, mut cluster) = before_and_after_a_mistake();
+        let patterns = ["r/*ps/a/", "r/sets/a", "r/apps/", "s"];
+        let [_, writes, unmatched] = cluster.revert(&patterns, 6, uses_archive.then_some(before), false);
+        assert_eq!(writes, "restore r/sets/a/x, restore r/maps/a/kept, delete r/apps/a/new");
+        assert_eq!(unmatched, "s");
+    }
+}
+
+#[test]
+fn a_revert_reaches_the_state_before_the_oldest_revision_of_the_history() {
+    let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; put b 2"]);
+    cluster.compact();
+    assert_eq!(cluster.revert(&["a", "b"], 2, None, false)[1..], ["restore a, restore b", ""]);
+}
+
+#[test]
+fn a_key_that_appears_after_the_plan_of_one_transaction_is_kept() {
+    let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; delete b"]);
+    let applier = Applier::for_one_transaction(&cluster.plan(revisions(3, 3)).unwrap());
+    cluster.run(&["put a 2"]);
+    assert_eq!(cluster.finish(applier), "conflict a, restore b");
+    assert_eq!(cluster.state(), "a=2 b=1");
 }

@@ -4,25 +4,27 @@
 //! history while it writes. That matters because its own writes may cause the history to be compacted.
 
 mod report;
+mod revert;
 mod spool;
 
+pub use revert::revert;
+
 use super::{
-    arguments::{Revert, Revisions, Undo, UndoOptions},
+    arguments::{Revisions, Undo, UndoOptions},
     history::time_text,
     operations::{self, OperationId, RevisionRun, Writer},
 };
 use crate::{
-    connection::point_in_time::PointInTime,
     exit::{CommandError, Exit},
     options::Global,
     process::output::print_notice,
 };
 use bytes::Bytes;
 use iosdb_client::{EncodedReply, Store, StoreError};
-use iosdb_core::{Revision, client::WhyNotDone, message::Rejection};
+use iosdb_core::{client::WhyNotDone, message::Rejection};
 use iosdb_store::{
-    ExecutionError, Keys, List, ReplyError,
-    undo::{Applier, Merge, Planner, Scope, Side},
+    ExecutionError, Keys, ReplyError,
+    undo::{Applier, Planner, Scope},
 };
 use report::Report;
 use spool::Spool;
@@ -103,68 +105,24 @@ fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Res
     Ok((plan, is_partial && undo.key.is_none()))
 }
 
-pub fn revert(store: &Store, global: &Global, arguments: &Revert) -> Result<Exit, CommandError> {
-    if let Some(archive) = arguments.source.open()? {
-        let source = super::archived::in_memory_client(archive.state_at(Some(arguments.to.into()))?);
-        return revert_from(store, global, arguments, Some(&source), Revision(0));
-    }
-    let at = arguments.to.revision(store)?;
-    if at == Revision(0) {
-        return Err(CommandError::new(Exit::Usage, "revisions begin at 1, which is the empty store"));
-    }
-    revert_from(store, global, arguments, None, at)
-}
-
-/// Reverts to revision `at` of `source`, a state restored from an archive. There, `Revision(0)` means the latest
-/// revision. If `source` is `None`, `at` is a revision of the cluster itself.
-fn revert_from(
-    store: &Store,
-    global: &Global,
-    Revert { prefix, all, to, options, .. }: &Revert,
-    source: Option<&Store>,
-    at: Revision,
-) -> Result<Exit, CommandError> {
-    let prefix = prefix.as_deref().unwrap_or_default().as_bytes();
-    let mut end = Vec::new();
-    if prefix.is_empty() && !all {
-        return Err(CommandError::new(Exit::Usage, "an empty prefix matches every key; if you mean that, use --all"));
-    }
-    let keys = Keys::with_prefix(prefix, b"", &mut end);
-    let plan = match source {
-        Some(source) => plan_from_source(store, source, Merge::new(keys, at, options.with_leases))?,
-        None => plan_from_history(store, Planner::new(keys, Scope::after(at, options.with_leases)), Spool::default())?,
-    };
-    if let PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) = to {
-        // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later time, perhaps one
-        // after the mistake that is being reverted.
-        print_notice(format_args!("to repeat or continue this revert, use --to {time}"));
-    }
-    confirm_and_apply(store, global, options, plan)
-}
-
 /// Extends `plan` from the cluster's own history.
 fn plan_from_history(store: &Store, mut planner: Planner, mut plan: Spool) -> Result<Spool, CommandError> {
     while let Some(request) = planner.request() {
         let response = read_with_retries(store, &request, &plan)?;
-        plan.push(planner.on_reply(response.revision, &response.reply).map_err(|error| match error {
-            ReplyError::Rejected(ExecutionError::Compacted(oldest)) => CommandError::new(
-                Exit::NotDone,
-                format!("not done: the changes before revision {oldest} are compacted. {USE_BACKUP_HINT}"),
-            ),
-            error => error.into(),
-        })?)?;
+        plan.push(&planner.on_reply(response.revision, &response.reply).map_err(plan_error)?)?;
     }
     Ok(plan)
 }
 
-/// Builds a plan by comparing the keys of the cluster with those of `source`.
-fn plan_from_source(cluster: &Store, source: &Store, mut merge: Merge) -> Result<Spool, CommandError> {
-    let mut plan = Spool::default();
-    while let Some((side, request)) = merge.request() {
-        let response = read_with_retries(if side == Side::Source { source } else { cluster }, &request, &plan)?;
-        plan.push(merge.on_reply(response.revision, &response.reply)?)?;
+/// Converts the error of a read for a plan.
+fn plan_error(error: ReplyError) -> CommandError {
+    match error {
+        ReplyError::Rejected(ExecutionError::Compacted(oldest)) => CommandError::new(
+            Exit::NotDone,
+            format!("not done: the changes before revision {oldest} are compacted. {USE_BACKUP_HINT}"),
+        ),
+        error => error.into(),
     }
-    Ok(plan)
 }
 
 /// Sends a read, and retries it after a timeout, so that the pages already in `plan` are not lost. While `plan` is
@@ -191,26 +149,23 @@ fn count_failure(failures: &mut u32, error: CommandError) -> Result<(), CommandE
 
 fn confirm_and_apply(store: &Store, global: &Global, options: &UndoOptions, plan: Spool) -> Result<Exit, CommandError> {
     let mut report = Report::new(global, options);
+    if !report.show_plan(&plan)? || options.dry_run {
+        return report.finish();
+    }
+    prompt_for_confirmation(options)?;
+    let mut writer = PlanWriter::new(global, store, report);
     for page in plan.pages() {
-        report.add_planned(List::new(&page?).items())?;
+        let mut applier = Applier::new(&page.map_err(|error| writer.interruption_error(error))?);
+        while writer.send_next_request(&mut applier)? {}
+        writer.report_page(&applier)?;
     }
-    let has_writes = report.end_plan()?;
-    if has_writes && !options.dry_run {
-        if !options.yes {
-            prompt_for_confirmation()?;
-        }
-        report.begin_writing();
-        let mut writer = Writer::new(global, store);
-        for page in plan.pages() {
-            let page = page.map_err(|error| report.interruption_error(error))?;
-            let applier = apply_page(&mut writer, &page).map_err(|error| report.interruption_error(error))?;
-            report.add_applied(List::new(&page).items(), &applier)?;
-        }
-    }
-    report.finish()
+    writer.finish()
 }
 
-fn prompt_for_confirmation() -> Result<(), CommandError> {
+fn prompt_for_confirmation(options: &UndoOptions) -> Result<(), CommandError> {
+    if options.yes {
+        return Ok(());
+    }
     if !io::stdin().is_terminal() {
         return Err(CommandError::new(Exit::NotDone, "not done: add --yes to write this without being asked"));
     }
@@ -223,24 +178,75 @@ fn prompt_for_confirmation() -> Result<(), CommandError> {
     }
 }
 
-fn apply_page(writer: &mut Writer<'_>, page: &Bytes) -> Result<Applier, CommandError> {
-    let mut applier = Applier::new(page);
-    let mut failures = 0;
-    while let Some((_, request)) = applier.request() {
-        match writer.store().send(request) {
-            Ok(EncodedReply { revision, reply }) => {
-                failures = 0;
-                applier.on_reply(revision, &reply)?;
-                applier.revision().into_iter().try_for_each(|revision| writer.record_write(revision))?;
+/// Sends the requests that apply a plan, and reports their results.
+struct PlanWriter<'a> {
+    writer: Writer<'a>,
+    report: Report,
+    /// Whether a request has been executed, or has an unknown outcome.
+    may_have_written: bool,
+}
+
+impl<'a> PlanWriter<'a> {
+    fn new(global: &'a Global, store: &'a Store, mut report: Report) -> Self {
+        report.begin_writing();
+        Self { writer: Writer::new(global, store), report, may_have_written: false }
+    }
+
+    /// Sends the next request of `applier`, and retries it after timeouts. Returns false if no request was left.
+    fn send_next_request(&mut self, applier: &mut Applier) -> Result<bool, CommandError> {
+        let Some((_, request)) = applier.request() else { return Ok(false) };
+        self.send(applier, &request).map_err(|error| self.interruption_error(error))?;
+        Ok(true)
+    }
+
+    fn send(&mut self, applier: &mut Applier, request: &Bytes) -> Result<(), CommandError> {
+        let mut failures = 0;
+        loop {
+            match self.writer.store().send(request.clone()) {
+                Ok(EncodedReply { revision, reply }) => {
+                    let result = applier.on_reply(revision, &reply);
+                    self.may_have_written |= applier.revision().is_some() || result == Err(ReplyError::Unexpected);
+                    result?;
+                    return applier.revision().map_or(Ok(()), |revision| self.writer.record_write(revision));
+                }
+                Err(StoreError::NotDone(WhyNotDone::Refused(Rejection::TooLarge { .. }))) => {
+                    applier.on_too_large();
+                    return Ok(());
+                }
+                Err(error @ (StoreError::NotDone(WhyNotDone::Deadline { .. }) | StoreError::Unreachable(_))) => {
+                    count_failure(&mut failures, error.into())?;
+                }
+                Err(error @ StoreError::Unknown(_)) => {
+                    self.may_have_written = true;
+                    count_failure(&mut failures, error.into())?;
+                }
+                Err(error) => {
+                    self.may_have_written |= !matches!(error, StoreError::NotDone(_));
+                    return Err(error.into());
+                }
             }
-            Err(StoreError::NotDone(WhyNotDone::Refused(Rejection::TooLarge { .. }))) => applier.on_too_large(),
-            Err(
-                error @ (StoreError::NotDone(WhyNotDone::Deadline { .. })
-                | StoreError::Unreachable(_)
-                | StoreError::Unknown(_)),
-            ) => count_failure(&mut failures, error.into())?,
-            Err(error) => return Err(error.into()),
         }
     }
-    Ok(applier)
+
+    /// Reports the steps of an applier that has no request left.
+    fn report_page(&mut self, applier: &Applier) -> Result<(), CommandError> {
+        self.report.add_applied(applier)
+    }
+
+    /// Converts an error that has interrupted the writing into one that tells the user how to continue.
+    fn interruption_error(&self, error: CommandError) -> CommandError {
+        if !self.may_have_written {
+            return error;
+        }
+        // `Exit::NotDone` would be wrong, because an earlier request may have written keys.
+        let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
+        let message = format!(
+            "{error}. Some keys may have been written; for the others, run it again with the same revision or time"
+        );
+        CommandError::new(exit, message)
+    }
+
+    fn finish(self) -> Result<Exit, CommandError> {
+        self.report.finish()
+    }
 }

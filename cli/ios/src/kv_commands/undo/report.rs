@@ -1,6 +1,7 @@
 //! Prints the plan of an undo, and the result of applying it. In JSON, each step is a line, and the last line has the
 //! totals.
 
+use super::spool::Spool;
 use crate::{
     exit::{CommandError, Exit},
     kv_commands::{arguments::UndoOptions, insert_bytes},
@@ -9,7 +10,10 @@ use crate::{
 };
 use indicatif::ProgressBar;
 use iosdb_core::Revision;
-use iosdb_store::undo::{Action, Applier, Counts, REPLACED_BYTES_MAX, Step};
+use iosdb_store::{
+    List,
+    undo::{Action, Applier, Counts, REPLACED_BYTES_MAX, Step},
+};
 use serde_json::{Map, Value, json};
 
 /// Text output lists at most this many writes, unless `--dry-run` is given. Keys that are left alone are always listed.
@@ -24,6 +28,8 @@ pub struct Report {
     /// The planned counts until writing begins, and then the actual ones.
     counts: Counts,
     has_leased_keys: bool,
+    /// The number of transactions that a revert has planned.
+    transaction_count: Option<usize>,
     revision: Option<Revision>,
     /// Set when writing begins.
     progress: Option<ProgressBar>,
@@ -33,14 +39,35 @@ impl Report {
     pub fn new(global: &Global, options: &UndoOptions) -> Self {
         let is_json = global.output == Some(Format::Json);
         let is_dry_run = options.dry_run;
-        Self { is_json, is_dry_run, counts: Counts::default(), has_leased_keys: false, revision: None, progress: None }
+        Self {
+            is_json,
+            is_dry_run,
+            counts: Counts::default(),
+            has_leased_keys: false,
+            transaction_count: None,
+            revision: None,
+            progress: None,
+        }
     }
 
     fn shows_all_writes(&self) -> bool {
         self.is_json || self.is_dry_run || self.counts.written() <= SHOWN_WRITES_MAX
     }
 
-    pub fn add_planned<'a>(&mut self, steps: impl Iterator<Item = Step<'a>>) -> Result<(), CommandError> {
+    /// Prints the steps and the totals of `plan`. Returns whether it writes anything.
+    pub fn show_plan(&mut self, plan: &Spool) -> Result<bool, CommandError> {
+        for page in plan.pages() {
+            self.add_planned(List::new(&page?).items())?;
+        }
+        self.end_plan()?;
+        Ok(self.counts.written() > 0)
+    }
+
+    pub fn set_transaction_count(&mut self, count: usize) {
+        self.transaction_count = Some(count);
+    }
+
+    fn add_planned<'a>(&mut self, steps: impl Iterator<Item = Step<'a>>) -> Result<(), CommandError> {
         let mut lines = String::new();
         for step in steps {
             self.counts.add(step.action);
@@ -52,38 +79,36 @@ impl Report {
         print_bytes(lines.as_bytes())
     }
 
-    /// Prints the totals of the plan, unless the output is JSON. Returns whether the plan writes anything.
-    pub fn end_plan(&self) -> Result<bool, CommandError> {
-        let counts @ Counts { restored, deleted, .. } = self.counts;
+    /// Prints the totals of the plan, unless the output is JSON.
+    fn end_plan(&self) -> Result<(), CommandError> {
+        let counts @ Counts { restored, deleted, existing, .. } = self.counts;
         if !self.shows_all_writes() {
             print_line(format_args!("and {} more; --dry-run lists all", counts.written() - SHOWN_WRITES_MAX))?;
         }
         if !self.is_json {
+            let kept = if existing > 0 { format!(", {existing} to keep") } else { String::new() };
             print_line(format_args!(
-                "{restored} to restore, {deleted} to delete, {} to leave alone",
+                "{restored} to restore, {deleted} to delete, {} to leave alone{kept}",
                 counts.skipped_count()
             ))?;
         }
         if self.has_leased_keys {
             print_notice("--with-leases includes the keys whose lease still exists");
         }
-        Ok(counts.written() > 0)
+        Ok(())
     }
 
     pub fn begin_writing(&mut self) {
-        self.progress = Some(ProgressBar::new(std::mem::take(&mut self.counts).written()));
+        self.progress = Some(ProgressBar::new(self.counts.written()));
+        self.counts = Counts { restored: 0, deleted: 0, ..self.counts };
     }
 
-    /// Counts the applied steps of one page, and prints each step whose outcome differs from the plan.
-    pub fn add_applied<'a>(
-        &mut self,
-        planned: impl Iterator<Item = Step<'a>>,
-        applier: &Applier,
-    ) -> Result<(), CommandError> {
+    /// Counts the results of the planned writes of one page, and prints each write that has failed.
+    pub fn add_applied(&mut self, applier: &Applier) -> Result<(), CommandError> {
         let mut lines = String::new();
-        for (planned, step) in planned.zip(applier.steps()) {
+        for step in applier.planned_writes() {
             self.counts.add(step.action);
-            if step.action != planned.action {
+            if !step.action.writes() {
                 lines += &self.format_step(step);
             }
         }
@@ -93,24 +118,15 @@ impl Report {
         progress.suspend(|| print_bytes(lines.as_bytes()))
     }
 
-    /// Converts an error that has interrupted the writing into one that tells the user how to continue.
-    pub fn interruption_error(&self, error: CommandError) -> CommandError {
-        // `Exit::NotDone` would be wrong, because an earlier request of this undo may have written keys.
-        let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
-        let message = format!(
-            "{error}. Some keys may have been written; for the others, run it again with the same revision or time"
-        );
-        CommandError::new(exit, message)
-    }
-
     pub fn finish(self) -> Result<Exit, CommandError> {
-        let Counts { restored, deleted, conflicts, leased, too_large } = self.counts;
+        let Counts { restored, deleted, conflicts, leased, too_large, existing } = self.counts;
         let left_alone = self.counts.skipped_count();
         self.progress.iter().for_each(ProgressBar::finish_and_clear);
         if self.is_json {
             print_line(json!({
                 "dry_run": self.is_dry_run, "restored": restored, "deleted": deleted, "conflicts": conflicts,
                 "leased": leased, "too_large": too_large, "revision": self.revision.map(|revision| revision.0),
+                "existing": existing, "planned_transactions": self.transaction_count,
             }))?;
         } else if self.progress.is_some() {
             let revision_text = self.revision.map_or(String::new(), |revision| format!("; now at revision {revision}"));
@@ -128,6 +144,7 @@ impl Report {
             return format!("{}\n", Value::Object(object));
         }
         match action.skip_reason() {
+            Some(reason) if action == Action::Exists => format!("keep     {}: {reason}\n", format_cell(key)),
             Some(obstacle) => format!("leave    {}: {obstacle}\n", format_cell(key)),
             None => {
                 format!("{:<8} {}: {} -> {}\n", action.name(), format_cell(key), excerpt(replaced), excerpt(wanted))

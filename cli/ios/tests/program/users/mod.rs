@@ -427,3 +427,28 @@ fn a_command_under_a_lock_gets_no_password() {
     let (_, text) = exit_code_and_output(lock.args(["--", "env"]).env("IOS_USER", "root:marker-root"));
     assert!(text.contains("IOS_USER=root\n") && !text.contains("marker-"));
 }
+
+#[test]
+fn a_revert_needs_permissions_only_for_its_patterns_and_writes_nothing_if_one_is_missing() {
+    let (cluster, _) = start_with_authentication(1);
+    for line in [
+        "role add shop",
+        "role grant shop readwrite r/ns/shop",
+        "role grant shop readwrite r/pods/ --prefix",
+        "role grant shop read r/sets/ --prefix",
+        "user grant eve shop",
+    ] {
+        as_root(&cluster, &line.split(' ').collect::<Vec<_>>());
+    }
+    as_root(&cluster, &["txn", "put r/ns/shop 1; put r/other/shop/a 1; put r/pods/shop/a 1; put r/sets/shop/a 1"]);
+    as_root(&cluster, &["delete", "--prefix", "r/"]);
+    for (selection, expected_code, expected_text) in [
+        ("--pattern r/*/shop/", 4, "all keys that begin with the text before its *"),
+        ("r/pods/shop/ r/sets/shop/", 4, "lacks the right to write"),
+        ("--key r/ns/shop --pattern r/pods/*/a", 0, "2 restored, 0 deleted, 0 left alone; now at revision 4"),
+    ] {
+        let line = format!("revert {selection} --missing-only --to 2 --yes");
+        let (code, text) = exit_code_and_output(&mut command_as(&cluster, "eve", &line.split(' ').collect::<Vec<_>>()));
+        assert!(code == expected_code && text.contains(expected_text), "{line}: {code}, {text}");
+    }
+}
