@@ -401,6 +401,7 @@ record! { Workload {
     "bank_clients" => bank_clients;
     "random_clients" => random_clients;
     "undo" => undo;
+    "revert" => revert;
     "archive" => archive;
     "archive_faults" => archive_faults;
     "backup_keys" => backup_keys;

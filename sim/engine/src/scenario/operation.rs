@@ -222,6 +222,9 @@ pub struct Workload {
     pub random_clients: u8,
     /// Whether the first client and the random clients undo changes and list locks.
     pub undo: bool,
+    /// With `undo`: whether half of the undos are reverts with patterns, as `ios revert` makes them. Only scenario
+    /// files set this.
+    pub revert: bool,
     /// If not zero, the first client writes an archive, and polls for changes at this interval. All other intervals of
     /// its archive writer are derived from this one. With `burst`, they have their default values.
     pub archive: Nanos,
@@ -330,6 +333,7 @@ impl Default for Workload {
             bank_clients: 0,
             random_clients: 0,
             undo: false,
+            revert: false,
             archive: Nanos::ZERO,
             archive_faults: false,
             backup_keys: false,

@@ -5,6 +5,7 @@
 //! share a lease, and reads the accounts at earlier revisions. Some transfers are made to fail at their second
 //! operation.
 
+mod revert;
 mod undo;
 mod undo_oracle;
 pub mod users;

@@ -1,6 +1,6 @@
 //! Clients that run [undo](iosdb_store::undo) between their random requests.
 
-use super::{Driver, State, generate_key_group};
+use super::{Driver, State, generate_key_group, revert::Revert};
 use crate::{
     coverage::CoveragePoint,
     store_model::{KeyGroup, StoreModel},
@@ -12,7 +12,7 @@ use iosdb_core::{
     client::{Outcome, WhyNotDone},
 };
 use iosdb_store::{
-    Keys, Operation, encode_list,
+    Keys, Operation, ReplyError, encode_list,
     locks::{LeaseCursor, LeaseQuery},
     undo::{Applier, Planner, Scope},
 };
@@ -28,10 +28,34 @@ pub struct UndoClient {
 
 #[derive(Clone, Debug)]
 struct Undo {
-    planner: Planner,
+    plan: Plan,
     applier: Applier,
     /// The undo waits for the outcome of the client's request with this number.
     awaited_request: u64,
+}
+
+#[derive(Clone, Debug)]
+enum Plan {
+    /// Each page is applied before the next one is read, as in the gateway.
+    Paged(Planner),
+    /// The whole plan is read first, as in `ios revert`.
+    Revert(Box<Revert>),
+}
+
+impl Plan {
+    fn scope(&self) -> Scope {
+        match self {
+            Plan::Paged(planner) => planner.scope(),
+            Plan::Revert(revert) => revert.scope(),
+        }
+    }
+
+    fn request(&self) -> Option<Bytes> {
+        match self {
+            Plan::Paged(planner) => planner.request(),
+            Plan::Revert(revert) => revert.request(),
+        }
+    }
 }
 
 impl UndoClient {
@@ -43,13 +67,30 @@ impl UndoClient {
 
 impl Undo {
     /// Generates an undo of some of the latest changes of `keys`. Returns `None` if these keys have no changes.
-    fn generate(random: &mut Random, model: &StoreModel, keys: Keys<'_>) -> Option<Self> {
+    /// With `revert_group`, the undo may be a revert of patterns in that group.
+    fn generate(
+        random: &mut Random,
+        model: &StoreModel,
+        keys: Keys<'_>,
+        revert_group: Option<KeyGroup>,
+    ) -> Option<Self> {
         let end = model.state().revision.next();
         let recent = model.changes_in(Revision(0), end).iter().rev().filter(|change| keys.contains(&change.after.key));
         let first = recent.take(1 + random.below(6) as usize).last()?.revision;
         let last = *random.pick(&[first, first, Revision(first.0.midpoint(end.0)), Revision(0)]);
         let scope = Scope { first, last, deletions_only: random.below(4) == 0, with_leases: random.below(2) == 0 };
-        Some(Self { planner: Planner::new(keys, scope), applier: Applier::new(&Bytes::new()), awaited_request: 0 })
+        let plan = match revert_group {
+            Some(group) if random.below(2) == 0 => Plan::Revert(Box::new(Revert::generate(random, group, first))),
+            _ => Plan::Paged(Planner::new(keys, scope)),
+        };
+        Some(Self { plan, applier: Applier::new(&Bytes::new()), awaited_request: 0 })
+    }
+
+    fn on_plan_reply(&mut self, revision: Revision, reply: &Bytes) -> Result<(), ReplyError> {
+        match &mut self.plan {
+            Plan::Paged(planner) => planner.on_reply(revision, reply).map(|page| self.applier = Applier::new(&page)),
+            Plan::Revert(revert) => revert.on_reply(revision, reply),
+        }
     }
 
     /// Builds an interfering request, which changes a key that the undo is about to write.
@@ -76,8 +117,9 @@ impl Driver<'_> {
         }
         let keys = group.starting_at(group.keys[random.below(3) as usize]);
         if self.client(client_id).undo_client.undo.is_none() && random.below(5) == 0 {
+            let revert_group = self.world.scenario.workload.revert.then_some(group);
             self.client(client_id).undo_client.undo =
-                Undo::generate(&mut random, &self.world.oracles.model.model, keys);
+                Undo::generate(&mut random, &self.world.oracles.model.model, keys, revert_group);
         }
         let client = &mut self.client(client_id).undo_client;
         let Some(undo) = &mut client.undo else {
@@ -92,13 +134,13 @@ impl Driver<'_> {
         }
         let Some((_, request)) = undo.applier.request() else {
             undo.awaited_request = number;
-            return undo.planner.request();
+            return undo.plan.request();
         };
         // Timeouts alone would rarely make the undo resend a request, so the client also ignores one outcome in six.
         if random.below(6) > 0 {
             undo.awaited_request = number;
         }
-        let scope = undo.planner.scope();
+        let scope = undo.plan.scope();
         self.world.check(|state: &mut State, event| state.undo_check.on_request(event, &request, scope));
         Some(request)
     }
@@ -109,9 +151,7 @@ impl Driver<'_> {
         let is_applying = undo.applier.request().is_some();
         let result = match outcome {
             Outcome::Done { revision, reply } if is_applying => undo.applier.on_reply(*revision, reply),
-            Outcome::Done { revision, reply } => {
-                undo.planner.on_reply(*revision, reply).map(|page| undo.applier = Applier::new(&page))
-            }
+            Outcome::Done { revision, reply } => undo.on_plan_reply(*revision, reply),
             Outcome::NotDone { reason: WhyNotDone::Refused(_) } => return,
             Outcome::NotDone { .. } | Outcome::Unknown { .. } => Ok(()),
         };
@@ -120,11 +160,20 @@ impl Driver<'_> {
             self.world.outcome.coverage.insert(CoveragePoint::UndoApplied);
             for step in undo.applier.steps() {
                 self.world.check(|state: &mut State, event| {
-                    state.undo_check.check_reported_step(event, &step, undo.planner.scope())
+                    state.undo_check.check_reported_step(event, &step, undo.plan.scope())
                 });
             }
         }
-        if result.is_ok() && (!is_page_done || undo.planner.cursor().is_some()) {
+        if let Plan::Revert(revert) = &mut undo.plan
+            && is_page_done
+            && revert.request().is_none()
+        {
+            if !is_applying {
+                self.world.check(|state: &mut State, event| state.undo_check.check_revert_plan(event, revert));
+            }
+            undo.applier = Applier::for_one_transaction(&revert.next_transaction().unwrap_or_default());
+        }
+        if result.is_ok() && (undo.applier.request().is_some() || undo.plan.request().is_some()) {
             self.client(client_id).undo_client.undo = Some(undo);
         }
     }

@@ -4,6 +4,7 @@
 //! state that the key had before the undone revisions, and must not overwrite a change made after those revisions. Both
 //! rules also hold if a delayed copy of the undo's request is executed.
 
+use super::revert::Revert;
 use crate::{
     coverage::{CoveragePoint, sometimes},
     describe::format_for_violation,
@@ -40,6 +41,12 @@ impl UndoCheck {
         Ok(())
     }
 
+    /// Checks the plan of a revert, when that plan is complete.
+    pub fn check_revert_plan(&self, event: &Event<'_>, revert: &Revert) -> Verdict {
+        event.count_check(Oracle::Undo);
+        revert.check_plan(&event.model().model).or_else(|text| event.violation(Oracle::Undo, text))
+    }
+
     /// Checks that the action which an undo reports for one key agrees with the model's later changes of that key.
     pub fn check_reported_step(&self, event: &Event<'_>, step: &Step<'_>, scope: Scope) -> Verdict {
         let newer = event.model().model.changes_in(scope.last.next(), Revision(u64::MAX));
@@ -66,7 +73,7 @@ impl UndoCheck {
     }
 }
 
-fn content_after(change: &Change) -> Option<(&[u8], LeaseId)> {
+pub fn content_after(change: &Change) -> Option<(&[u8], LeaseId)> {
     (!change.deleted).then_some((&change.after.value[..], change.after.metadata.lease))
 }
 
