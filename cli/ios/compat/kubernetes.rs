@@ -21,7 +21,7 @@ use tempfile::TempDir;
 
 const TOKEN: &str = "secret";
 /// Generous, because Kubernetes components need seconds of CPU time to start, and other tests run concurrently.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+pub const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
@@ -38,7 +38,7 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
-    fn prepare(cluster: &Cluster) -> Self {
+    pub fn prepare(cluster: &Cluster) -> Self {
         cluster.leader();
         Self::prepare_for([0, 1, 2].map(|id| format!("http://{}", cluster.etcd_address(id))).join(","))
     }
@@ -105,20 +105,20 @@ impl Kubernetes {
         server
     }
 
-    fn start_controller_manager(&self) -> Process {
-        let options = ["--kubeconfig=kubeconfig", "--secure-port=0", "--controllers=deployment,replicaset"];
+    pub fn start_controller_manager(&self, controllers: &str) -> Process {
+        let options = ["--kubeconfig=kubeconfig", "--secure-port=0", &format!("--controllers={controllers}")];
         // Disable leader election: the controller manager would exit if a busy machine delayed its lease renewal.
         self.start("kube-controller-manager", &[&options[..], &["--leader-elect=false"]].concat())
     }
 
-    fn curl(&self, path: &str) -> Command {
+    pub fn curl(&self, path: &str) -> Command {
         let mut curl = tool("curl");
         curl.args(["--silent", "--insecure", "--noproxy", "*", "--oauth2-bearer", TOKEN]).arg(self.url(path));
         curl
     }
 
     /// The status and the body of the response. The status is 0 if there is no response.
-    fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+    pub fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let media_type = if method == "PATCH" { "merge-patch+json" } else { "json" };
         let mut curl = self.curl(path);
         curl.args(["--request", method, "--header", &format!("Content-Type: application/{media_type}")]);
@@ -243,7 +243,7 @@ fn a_control_plane_survives_the_loss_of_the_leader_and_a_restart() {
     let mut cluster = Cluster::start(3, "");
     let kubernetes = Kubernetes::prepare(&cluster);
     let api_server = kubernetes.start_api_server(&["--event-ttl=3s"]);
-    let controller_manager = kubernetes.start_controller_manager();
+    let controller_manager = kubernetes.start_controller_manager("deployment,replicaset");
     let event = json!({"metadata": {"name": "brief"}, "involvedObject": {"namespace": "default"}});
     kubernetes.expect_status(201, "POST", EVENTS, &event.to_string());
     deploy_and_scale(&kubernetes);

@@ -25,6 +25,7 @@ mod etcdctl;
 mod faults;
 mod http_clients;
 mod kubernetes;
+mod kubernetes_undelete;
 mod mounts;
 mod network;
 mod ownership;
