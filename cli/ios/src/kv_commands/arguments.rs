@@ -218,7 +218,7 @@ pub enum KvCommand {
     /// Keys that did not exist then are deleted, unless --missing-only is given. All keys are written in one
     /// transaction. If they do not fit, the command says so first, and restores them in the order of their creation.
     /// If a prefix, key or pattern selects no key, nothing is written, and the exit code is 4; for a single prefix
-    /// without --missing-only or --exclude, that is only a warning. Otherwise, this works like `ios undo`.
+    /// without *, --missing-only or --exclude, that is only a warning. Otherwise, this works like `ios undo`.
     #[command(before_help = "Examples:\n  ios revert conf/ --to 10m\n  ios revert conf/ jobs/ --to 17 --dry-run\n  \
                              ios revert --pattern 'users/*/photos/' --missing-only --to 10m")]
     Revert(Revert),

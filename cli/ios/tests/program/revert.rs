@@ -68,6 +68,7 @@ fn an_argument_that_selects_nothing_is_an_error_and_changes_nothing() {
         ("r/ns/ --pattern r/*/shpo/ --to 2", 4, "the pattern 'r/*/shpo/' selects no key at 2 or now"),
         ("r/ns/ --key r/ns/sho --to 2", 4, "the key 'r/ns/sho' selects no key"),
         ("r/ns/ r/*/shop/ --to 2", 4, "a * is a wildcard only in --pattern"),
+        ("r/*/shop/ --to 2", 4, "a * is a wildcard only in --pattern"),
         ("r/ns/ --exclude r/ --to 2", 4, "selects no key"),
         ("--pattern r/*/shop/ --missing-only --to 3", 4, "selects no key at 3"),
         ("--pattern ** --to 2", 2, "--all"),
@@ -84,7 +85,7 @@ fn an_argument_that_selects_nothing_is_an_error_and_changes_nothing() {
 #[test]
 fn a_single_prefix_keeps_its_meaning() {
     let cluster = cluster_after_transactions(&["put a*/1 1; put a*/2 1; put ab/1 1", "delete --prefix a"]);
-    assert_exit_and_output(&cluster, "revert *b/ --to 2 --yes", 0, "warning: the prefix '*b/' selects no key");
+    assert_exit_and_output(&cluster, "revert b/ --to 2 --yes", 0, "warning: the prefix 'b/' selects no key");
     assert_exit_and_output(&cluster, r"revert --pattern *\*/2 --to 2 --yes", 0, "1 restored");
     assert_exit_and_output(&cluster, "revert a* --to 2 --yes", 0, "1 restored");
     assert_eq!(cluster.ios(&["ls"]), "a*/1, 1\na*/2, 1\n");

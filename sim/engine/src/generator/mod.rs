@@ -746,6 +746,7 @@ pub(super) mod tests {
         "claim=contender",
         "random_clients=",
         "undo=on",
+        "revert=on",
         "backup_keys=on",
         "archive_faults=on",
         "alarms=on",

@@ -31,6 +31,7 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
         scenario.workload.archive_faults = !rng.one_in(3);
     }
     scenario.workload.undo = rng.coin();
+    scenario.workload.revert = scenario.workload.undo && rng.coin();
     let rng = &mut Sampler::substream(scenario.seed, Substream::RestoredBackup);
     if rng.one_in(6) {
         start_from_backup(rng, scenario);

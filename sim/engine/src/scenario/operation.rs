@@ -222,8 +222,7 @@ pub struct Workload {
     pub random_clients: u8,
     /// Whether the first client and the random clients undo changes and list locks.
     pub undo: bool,
-    /// With `undo`: whether half of the undos are reverts with patterns, as `ios revert` makes them. Only scenario
-    /// files set this.
+    /// With `undo`: whether half of the undos are reverts with patterns, as `ios revert` makes them.
     pub revert: bool,
     /// If not zero, the first client writes an archive, and polls for changes at this interval. All other intervals of
     /// its archive writer are derived from this one. With `burst`, they have their default values.

@@ -151,8 +151,10 @@ fn check_matches<'a>(
     if problems.is_empty() {
         return Ok(());
     }
-    // Exit codes are frozen, and a revert of one prefix without keys has always succeeded.
+    // Exit codes are frozen, and a revert of one prefix without keys has always succeeded. But a prefix with a *
+    // was surely meant as a pattern.
     let is_plain_prefix = arguments.prefixes.len() <= 1
+        && !arguments.prefixes.iter().any(|prefix| prefix.as_bytes().contains(&b'*'))
         && arguments.keys.is_empty()
         && arguments.patterns.is_empty()
         && arguments.excluded.is_empty()
