@@ -4,9 +4,9 @@ use crate::{
     browsers::HttpRules,
     exchange::MONITORING_BODY_MAX,
     http1::Http1Connection,
-    http2::{Http2Connection, MONITORING_STREAMS_MAX, STREAMS_MAX},
+    http2::{Http2Connection, MONITORING_STREAMS_MAX},
     ids::CallId,
-    limits::Limits,
+    limits::{Limits, STREAMS_MAX},
     transport::{CloseReason, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
@@ -56,6 +56,7 @@ pub(crate) struct Connection {
     pub http_rules: Rc<HttpRules>,
     output_bytes_max: usize,
     message_bytes_max: usize,
+    streams_max: u32,
     stall_timeout: Nanos,
     /// Bytes that were received before the protocol was known.
     first_bytes: BytesMut,
@@ -79,6 +80,7 @@ impl Connection {
             http_rules,
             output_bytes_max: limits.output_bytes_max,
             message_bytes_max: limits.message_bytes_max,
+            streams_max: limits.streams_max.min(STREAMS_MAX),
             stall_timeout: limits.stall_timeout,
             first_bytes: BytesMut::new(),
             has_input_ended: false,
@@ -160,7 +162,7 @@ impl Connection {
         let (body_max, streams_max) = match self.scope {
             Scope::Monitoring => (MONITORING_BODY_MAX, MONITORING_STREAMS_MAX),
             // A JSON body may be 1.5 times as large as a message: base64 alone makes a message a third larger.
-            Scope::Full | Scope::OverLimit => (message_max / 2 * 3, STREAMS_MAX),
+            Scope::Full | Scope::OverLimit => (message_max / 2 * 3, self.streams_max),
         };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {
             let http_rules = self.http_rules.clone();

@@ -162,8 +162,10 @@ pub(crate) const MISSING_LEADER_KEY: Error = Error::new(Code::Unknown, "\"leader
 pub(crate) const SESSION_EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
 pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client").with_kind(Kind::NoResponse);
 pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method is not served");
-pub(crate) const UNSUPPORTED_IN_RANGE_STREAM: Error =
-    Error::new(Unimplemented, "RangeStream supports neither sorting nor filters");
+pub(crate) const SORT_IN_RANGE_STREAM: Error =
+    Error::new(Unimplemented, "RangeStream does not support custom sort orders");
+pub(crate) const FILTER_IN_RANGE_STREAM: Error =
+    Error::new(Unimplemented, "RangeStream does not support revision filters");
 pub(crate) const UNKNOWN_SERVICE: Error = Error::new(NotFound, "unknown service");
 pub(crate) const PATH_NOT_FOUND: Error = Error::new(NotFound, "Not Found");
 pub(crate) const BAD_HOST_HEADER: Error =

@@ -378,14 +378,16 @@ pub(crate) fn rejection_for_unauthenticated(error: &Error, is_json: bool) -> Res
     response
 }
 
-/// The last line of a stream that has failed.
+/// The last line of a stream that has failed. It has the fields of etcd 3.5, which APISIX needs, and also `code`, which
+/// replaces them from etcd 3.6 on.
 fn error_line(error: &Error) -> String {
     let status = error.code.http_status();
     let code = error.code as u32;
     let text = json!(error.text);
     let reason = json!(status.canonical_reason());
     let status = status.as_u16();
-    format!(r#"{{"error":{{"grpc_code":{code},"http_code":{status},"message":{text},"http_status":{reason}}}}}"#) + "\n"
+    let old_fields = format!(r#""grpc_code":{code},"http_code":{status},"message":{text},"http_status":{reason}"#);
+    format!(r#"{{"error":{{{old_fields},"code":{code}}}}}"#) + "\n"
 }
 
 #[cfg(test)]

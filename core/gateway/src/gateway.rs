@@ -14,7 +14,7 @@ use crate::{
     http2::STREAM_OVERHEAD_BYTES,
     ids::{CallId, HttpOrigin, HttpRequestId, RequestId, StreamId},
     json,
-    limits::{Limits, ReachedLimits},
+    limits::{Limits, ReachedLimits, UNAUTHENTICATED_BYTES_MAX, UNAUTHENTICATED_CALLS_MAX},
     passwords::{PasswordJob, PasswordResult},
     rejections::{Limit, Rejections},
     services,
@@ -254,7 +254,10 @@ impl Gateway {
     /// The memory in bytes of a connection on which no caller has been authenticated yet, including what `h2` retains.
     pub fn memory_of_unauthenticated(&self, connection: ConnectionId) -> usize {
         let Some(state) = self.connections.get(&connection) else { return 0 };
+        // Streams stay open after a denial, and their requests queue up if the client reads no responses.
+        let calls = self.call_by_stream.range(StreamId::all_of(connection));
         state.memory
+            + calls.map(|(_, call)| self.calls.memory_of(*call)).sum::<usize>()
             + state.auth_checks.len() * STREAM_OVERHEAD_BYTES
             + state.protocol().map_or(0, Protocol::retained_bytes)
     }
@@ -981,6 +984,10 @@ impl Gateway {
                     call.report_caller(call.caller().clone());
                 }
                 if let Some(method) = undecoded_json {
+                    // A large body is costly to decode, so a denial cannot wait until the method has seen it.
+                    if requirement == AuthRequirement::Deferred {
+                        call.check_credentials().await?;
+                    }
                     call.decode_json(method).await?;
                 }
                 match injection {
@@ -989,9 +996,16 @@ impl Gateway {
                 }
             };
             let client = (caller, self.is_confidential(stream.connection));
-            let call = self
-                .calls
-                .start(client, options, |call| if can_serve_at_once { serve(call) } else { Box::pin(admit(call)) });
+            let call = self.calls.start(client, options, |call| {
+                // This comes before the check of the credentials, because a learner rejects a stream with another code.
+                if services::is_stream(path) {
+                    call.mark_as_stream();
+                }
+                if services::is_served_by_learners(path) {
+                    call.mark_as_served_by_learners();
+                }
+                if can_serve_at_once { serve(call) } else { Box::pin(admit(call)) }
+            });
             if needs_auth_check {
                 self.allow_decompression(stream, false);
                 self.begin_auth_check(stream.connection, call);
@@ -1008,14 +1022,13 @@ impl Gateway {
     /// up `calls_max`, because some methods need no authentication, and a call may stay open forever.
     fn has_capacity_for_unauthenticated(&self, connection: ConnectionId, caller: &Caller, path: &str) -> bool {
         const PROBES_PER_CONNECTION_MAX: usize = 16;
-        const CALLS_PER_ADDRESS_MAX: usize = 1024;
         if self.scope(connection) == Scope::Monitoring {
             return self.in_flight_counts.get(&connection).is_none_or(|count| *count < PROBES_PER_CONNECTION_MAX);
         }
         !self.is_auth_enabled()
             || caller.borrowed().user().is_some()
-            || self.calls.call_count_of(caller) < CALLS_PER_ADDRESS_MAX
-            || services::find(path).is_some_and(|(requirement, _)| requirement != AuthRequirement::Nothing)
+            || self.calls.call_count_of(caller) < UNAUTHENTICATED_CALLS_MAX
+            || services::find(path).is_some_and(|(requirement, _)| !requirement.is_public())
     }
 
     fn finish(&mut self, stream: StreamId, result: Result<(), error::Error>) {
@@ -1058,6 +1071,12 @@ impl Gateway {
                     if let Some(waiting) = self.take_awaiting_auth(call) {
                         self.finish_identification(waiting, Ok(caller));
                     } else if let Some((stream, _)) = self.stream_by_call.get(&call).copied() {
+                        if self.is_auth_enabled()
+                            && caller.borrowed().user().is_none()
+                            && let Some(protocol) = self.protocol_mut(stream.connection)
+                        {
+                            protocol.limit_decompression(stream.number, UNAUTHENTICATED_BYTES_MAX);
+                        }
                         self.record_login(stream.connection, caller);
                         self.allow_decompression(stream, true);
                         self.end_auth_check(stream.connection, call);

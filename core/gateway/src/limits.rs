@@ -20,6 +20,12 @@ pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 /// even if JSON escapes each of its bytes.
 pub(crate) const UNAUTHENTICATED_BYTES_MAX: usize = 8 << 10;
 
+/// The highest value of [`Limits::streams_max`]: equal to a member's default limit on calls.
+pub(crate) const STREAMS_MAX: u32 = 1 << 16;
+
+/// The most calls that stay open for the unauthenticated clients of one IP address.
+pub(crate) const UNAUTHENTICATED_CALLS_MAX: usize = 1024;
+
 /// A queue frees spare capacity once its length is less than its capacity divided by this number.
 const SHRINK_DIVISOR: usize = 4;
 
@@ -29,6 +35,15 @@ const SHRINK_DIVISOR: usize = 4;
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are rejected.
     pub calls_max: usize,
+    /// Maximum number of concurrent streams on one HTTP/2 connection: etcd's `--max-concurrent-streams`. Clients queue
+    /// further calls.
+    pub streams_max: u32,
+    /// `MemberAdd` adds no learner while the cluster has this many: etcd's `--max-learners`.
+    pub learners_max: usize,
+    /// Maximum bytes of a whole request that writes, if it is limited as by etcd's `--max-request-bytes`.
+    pub write_bytes_max: Option<usize>,
+    /// A lease that is requested with a shorter TTL gets this one. See [`Limits::lease_ttl_min_for`].
+    pub lease_ttl_min: Nanos,
     /// Maximum bytes held in memory for one reply: the keys to be sorted, the list of leases, or a watch's events of
     /// one revision. The driver limits the total of all replies: see [`crate::Gateway::memory`].
     pub reply_bytes_max: usize,
@@ -101,10 +116,21 @@ impl TokenTtl {
     }
 }
 
+impl Limits {
+    /// The shortest lease that etcd grants with this election timeout: one and a half timeouts, in whole seconds.
+    pub fn lease_ttl_min_for(election_timeout: Nanos) -> Nanos {
+        Nanos::secs(election_timeout.times(3).0.div_ceil(Nanos::secs(2).0).max(1))
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {
             calls_max: 1 << 16,
+            streams_max: STREAMS_MAX,
+            learners_max: usize::MAX,
+            write_bytes_max: None,
+            lease_ttl_min: Nanos::secs(1),
             reply_bytes_max: 128 << 20,
             transaction_operations_max: 128,
             message_bytes_max: MESSAGE_MAX,

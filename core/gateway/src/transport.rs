@@ -187,6 +187,9 @@ pub(crate) trait Protocol {
         false
     }
 
+    /// Makes a call fail if one of its messages has more than `bytes_max` bytes after decompression.
+    fn limit_decompression(&mut self, _stream: u32, _bytes_max: usize) {}
+
     /// Decompresses requests and renders replies as JSON, until `budget` is used up. Returns the work that was done.
     fn convert_messages(&mut self, budget: Work, events: &mut Vec<Event>) -> Work;
 

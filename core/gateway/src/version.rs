@@ -1,6 +1,6 @@
 //! The version of etcd that a member reports. Clients enable features depending on this version, and some reject old
 //! versions: Kubernetes requests the progress of watches only if the version is at least 3.5.13, and `kubeadm` 1.34
-//! requires 3.5.24.
+//! requires 3.5.24. etcd's Go client of 3.7 requires 3.6 if it is told to reject old clusters.
 
 use std::fmt;
 
@@ -27,9 +27,9 @@ impl Version {
 }
 
 impl Default for Version {
-    /// The etcd release whose behavior Ios is compared with.
+    /// The newest release of etcd whose behavior Ios implements.
     fn default() -> Self {
-        Self { minor: 5, patch: 30 }
+        Self { minor: 7, patch: 1 }
     }
 }
 

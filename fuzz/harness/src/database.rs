@@ -40,7 +40,8 @@ fn read(file: &[u8]) -> Result<State, DatabaseError> {
 }
 
 fn write(machine: &mut Machine<Store>) -> Vec<u8> {
-    let mut writer = Writer::new(Head::new(ClusterId(1), NodeId(0), 0, machine.revision(), machine.applied()));
+    let head = Head::new(ClusterId(1), NodeId(0), 0, machine.revision(), machine.applied());
+    let mut writer = Writer::new(head, iosdb_gateway::Version::default());
     let pages: Vec<_> =
         take_snapshot(machine).chunks(500).map(|block| writer.block(block).expect("a valid block")).collect();
     let (layout, last_pages) = writer.finish().expect("a whole snapshot");

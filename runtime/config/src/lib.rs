@@ -109,7 +109,7 @@ impl Default for ClusterFile {
             max_state_bytes: None,
             tls: TlsTable::default(),
             admit_hosts: None,
-            etcd_version: EtcdVersion { minor: 5, patch: 30 },
+            etcd_version: EtcdVersion { minor: 7, patch: 1 },
             bcrypt_cost: None,
             replace: Replace::Manual,
             // Long enough for a machine to restart, or for a volume to be attached again.

@@ -124,8 +124,8 @@ settings! {
     /// For a member that was down while all others moved or were replaced: their new hosts. With TLS, a peer's
     /// certificate for one of them passes as that of any member. Remove this when the member has caught up.
     advanced admit_hosts: values::names().optional() => file.admit_hosts;
-    /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. From
-    /// 3.6 on, `/version` has `storage`, `Status` has `downgradeInfo`, and a learner refuses calls with code 9.
+    /// The version that this member reports to etcd clients. From 3.6 on, `/version` has `storage`, `Status` has
+    /// `downgradeInfo`, and snapshots have this storage version. etcd 3.6 does not start on a snapshot of 3.7.
     promised etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
     /// Hash new passwords by bcrypt with this cost, so that etcd can verify them after a move back. Without it, and for
     /// passwords of more than 72 bytes, Ios uses Argon2id.

@@ -56,8 +56,8 @@ pub(crate) fn is_serving(report: &Report) -> bool {
     readiness(report).iter().all(|check| check.failure.is_none() || is_excused(check.name))
 }
 
-/// Further checks for `/health`. These checks fail at all members at once. They do not affect readiness, because
-/// clients must still reach a member then, in order to read, to delete keys, or to clear an alarm.
+/// Further checks for `/health`. These checks fail at all members at once. They are not part of [`readiness`],
+/// because clients must still reach a member then, in order to read or to delete keys.
 pub fn health(report: &Report) -> [Check; 4] {
     let alarm = |kind| {
         let is_raised = report.usage.alarms.iter().any(|alarm| alarm.kind == kind);

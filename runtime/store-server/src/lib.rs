@@ -52,6 +52,7 @@ impl Protocols {
             retention,
             etcd_version: Version::new(file.etcd_version.minor, file.etcd_version.patch),
             bcrypt_cost: file.bcrypt_cost,
+            election_timeout: file.options.election_timeout,
             http_rules: HttpRules::default().with_addresses(aliases),
             ..Self::default()
         }

@@ -23,6 +23,10 @@ pub fn limits_of(limits: GatewayLimits) -> Limits {
         work_per_turn: limits.work_per_turn,
         // These limits concern a single request or connection, so they do not interact with faults of the cluster.
         progress_interval: default.progress_interval,
+        streams_max: default.streams_max,
+        learners_max: default.learners_max,
+        write_bytes_max: default.write_bytes_max,
+        lease_ttl_min: default.lease_ttl_min,
         token_ttl: default.token_ttl,
         transaction_operations_max: default.transaction_operations_max,
         message_bytes_max: default.message_bytes_max,

@@ -107,11 +107,20 @@ impl Member {
     }
 
     fn into_server_config(self, flags: &Flags, faults: Option<Plan>) -> Result<ServerConfig, CommandError> {
-        let Self { id, file, ports: Ports { clients, http_rules, token_ttl, peers: listen_peers, peer_tls, .. } } =
-            self;
+        let Self { id, file, ports } = self;
+        let Ports { clients, http_rules, token_ttl, streams_max, learners_max, peers: listen_peers, peer_tls, .. } =
+            ports;
         let reserved = serve::reservations(&file)?;
-        let protocols =
-            Protocols { http_rules, token_ttl, faults, has_public_metrics: true, ..Protocols::of(&file, &reserved) };
+        let protocols = Protocols {
+            http_rules,
+            token_ttl,
+            streams_max,
+            learners_max: Some(learners_max),
+            limits_whole_writes: true,
+            faults,
+            has_public_metrics: true,
+            ..Protocols::of(&file, &reserved)
+        };
         let mut config = protocols.added_to(file.server_config(&reserved, id, flags.data()));
         // The member may have moved since its first start, and its certificate is checked against this address.
         if flags.explicit_value("initial-advertise-peer-urls").is_some() {

@@ -87,7 +87,7 @@ fn operations_in_transactions_are_counted_and_lock_calls_record_no_latency() {
         [2., 1., 1., 1.]
     );
     assert_eq!(value("etcd_debugging_mvcc_keys_total", ""), 1.0);
-    assert_eq!(value("etcd_cluster_version", r#"cluster_version="3.5""#), 1.0);
+    assert_eq!(value("etcd_cluster_version", r#"cluster_version="3.7""#), 1.0);
 
     assert_eq!(call_gateway(&cluster, 0, "lease/grant", r#"{"ID": 1, "TTL": 60}"#), 200);
     assert_eq!(call_gateway(&cluster, 0, "lock/lock", r#"{"name": "bA==", "lease": 1}"#), 200);

@@ -80,7 +80,7 @@ fn json_watch_streams_events_as_they_happen() {
 #[test]
 fn the_version_of_etcd_is_current_and_can_be_set() {
     for (settings, version, cluster_version) in
-        [("", "3.5.30", "3.5.0"), ("[node]\netcd_version = '3.6.5'", "3.6.5", "3.6.0")]
+        [("", "3.7.1", "3.7.0"), ("[node]\netcd_version = '3.5.30'", "3.5.30", "3.5.0")]
     {
         let cluster = Cluster::start(1, settings);
         cluster.leader();
@@ -91,7 +91,7 @@ fn the_version_of_etcd_is_current_and_can_be_set() {
         );
         let (_, status) = post(cluster.etcd_address(0), "/v3/maintenance/status", "{}");
         assert!(status.contains(&format!(r#""version":"{version}""#)), "{status}");
-        let additions = [page.contains(r#""storage":"3.6.0""#), status.contains("downgradeInfo")];
-        assert_eq!(additions, [version == "3.6.5"; 2], "{page} {status}");
+        let additions = [page.contains(r#""storage":"3.7.0""#), status.contains("downgradeInfo")];
+        assert_eq!(additions, [version == "3.7.1"; 2], "{page} {status}");
     }
 }

@@ -49,6 +49,8 @@ pub(crate) const fn translation_work(bytes: usize) -> Work {
 pub(crate) struct Call {
     pub(super) id: CallId,
     pub(super) caller: Caller,
+    /// The token with which the call began, so that a stream can check it again.
+    pub(super) token: Option<super::identity::Token>,
     pub(super) options: CallOptions,
     /// Whether the connection may carry a password.
     pub(super) is_confidential: bool,
@@ -251,6 +253,11 @@ impl Call {
     /// Marks this call as streaming in at least one direction.
     pub fn mark_as_stream(&self) {
         self.inbox.borrow_mut().is_stream = true;
+    }
+
+    /// Lets this call use the leader even if this member is a learner.
+    pub fn mark_as_served_by_learners(&self) {
+        self.inbox.borrow_mut().is_served_by_learners = true;
     }
 
     /// Number of messages that have arrived so far.

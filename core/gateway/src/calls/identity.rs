@@ -1,13 +1,15 @@
 //! Authenticates the caller, and checks the permissions that do not depend on keys.
 //!
 //! A token or password resolves to a user name and a password version. The store checks both on every request, so
-//! changing the password or deleting the user takes effect despite the caches here. An open stream, however, stays
-//! authenticated after its token expires.
+//! changing the password or deleting the user takes effect despite the caches here.
+//!
+//! As in etcd, a token is checked, and thereby renewed, for each watch that a stream creates and for each keep-alive.
+//! A watch that is already running continues after its token has expired.
 
 use super::{Call, inbox::Completion};
 use crate::{
     error::{self, Error},
-    limits::TokenTtl,
+    limits::{TokenTtl, UNAUTHENTICATED_CALLS_MAX},
     passwords::{PASSWORD_BYTES_MAX, PasswordJob},
     rejections::Limit,
 };
@@ -34,10 +36,32 @@ const LINEARIZABLE: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
 /// The authorization that a method requires while authentication is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum AuthRequirement {
+    /// Credentials are ignored.
     Nothing,
+    /// No credentials are needed, but invalid ones are rejected.
+    Optional,
     /// Any authenticated user. The method accesses data only through the store, which authorizes each request.
     Store,
+    /// Like `Store`, but the method itself calls [`Call::check_credentials`] and reports a denial, because etcd does
+    /// not report it as the usual status of the call.
+    Deferred,
     Permission(ClusterPermission),
+}
+
+impl AuthRequirement {
+    /// Whether a caller without credentials may use the method.
+    pub fn is_public(self) -> bool {
+        matches!(self, Self::Nothing | Self::Optional)
+    }
+}
+
+/// A well-formed token. See [`Call::issue_token`].
+#[derive(Clone, Copy)]
+pub(super) struct Token {
+    hash: TokenHash,
+    issued_at: Index,
+    /// For a token with a fixed lifetime, its expiry time in nanoseconds since 1970.
+    fixed_expiry: Option<u64>,
 }
 
 /// A token that the store has verified. The entry is valid only while the auth revision is unchanged.
@@ -70,18 +94,67 @@ impl Call {
         self.with_member_status(|member| member.auth)
     }
 
+    /// The status of authentication after a linearizable read. The caller needs no permission.
+    pub async fn current_auth_status(&self) -> Result<AuthStatus, Error> {
+        // The member's status is never older than a reply that the gateway has received.
+        self.as_member().current_revision().await?;
+        Ok(self.auth_status())
+    }
+
     /// Authenticates the call with `credentials`, and checks that the caller satisfies `requirement`.
     pub async fn admit(&mut self, credentials: Option<HeaderValue>, requirement: AuthRequirement) -> Result<(), Error> {
         if let Some(header) = credentials {
-            self.caller = self.identify(&header).await?;
+            self.token = self.parse_token(header.to_str().unwrap_or_default());
+            self.caller = match self.token {
+                Some(token) => self.identify_by_token(token, false).await?,
+                None => self.identify(&header).await?,
+            };
             self.count_against_caller_tenant()?;
         }
         match requirement {
             _ if !self.auth_status().is_enabled => Ok(()),
-            AuthRequirement::Nothing => Ok(()),
-            AuthRequirement::Store if self.caller.borrowed().user().is_some() => self.check_certified_user().await,
-            AuthRequirement::Store => self.authorize(AuthRequest::Check(ClusterPermission::User).to_bytes()).await,
+            AuthRequirement::Optional if self.caller.borrowed().principal() == Principal::Rejected => {
+                self.check_user().await
+            }
+            AuthRequirement::Nothing | AuthRequirement::Optional => Ok(()),
+            AuthRequirement::Store => self.check_user().await,
+            AuthRequirement::Deferred => match self.check_user().await {
+                Err(error) if error.is_denial() && self.may_stay_open_unauthenticated() => Ok(()),
+                result => result,
+            },
             AuthRequirement::Permission(permission) => self.authorize(AuthRequest::Check(permission).to_bytes()).await,
+        }
+    }
+
+    /// Checks that the caller is a user.
+    async fn check_user(&self) -> Result<(), Error> {
+        if self.caller.borrowed().user().is_some() {
+            self.check_certified_user().await
+        } else {
+            self.authorize(AuthRequest::Check(ClusterPermission::User).to_bytes()).await
+        }
+    }
+
+    /// A stream stays open after a denial, so the number of such streams must be limited.
+    fn may_stay_open_unauthenticated(&self) -> bool {
+        self.shared.borrow().calls.of(self.inbox.borrow().tenant) <= UNAUTHENTICATED_CALLS_MAX
+    }
+
+    /// Checks that the credentials with which the call began are valid now. See [`AuthRequirement::Deferred`].
+    pub async fn check_credentials(&self) -> Result<(), Error> {
+        if !self.auth_status().is_enabled {
+            return Ok(());
+        }
+        match (self.caller.borrowed().principal(), self.token) {
+            (Principal::Nobody, _) => Err(error::NO_USER),
+            (Principal::Rejected, _) => Err(error::INVALID_TOKEN),
+            // The lookup is urgent, because a keep-alive waits for it. If an overloaded member cannot look the token
+            // up, the stream continues, so that no lease is lost. The store still checks the password's version.
+            (_, Some(token)) => match self.identify_by_token(token, true).await {
+                Ok(caller) if caller.borrowed().user().is_none() => Err(error::INVALID_TOKEN),
+                _ => Ok(()),
+            },
+            (_, None) => self.check_certified_user().await,
         }
     }
 
@@ -133,7 +206,10 @@ impl Call {
     pub async fn identify(&self, header: &HeaderValue) -> Result<Caller, Error> {
         let header = header.to_str().unwrap_or_default();
         match strip_scheme(header, "Basic").map(decode_basic) {
-            None => self.identify_by_token(strip_scheme(header, "Bearer").unwrap_or(header)).await,
+            None => match self.parse_token(header) {
+                Some(token) => self.identify_by_token(token, false).await,
+                None => Ok(self.caller.with_rejected_credentials()),
+            },
             Some(_) if !self.auth_status().is_enabled => Ok(self.caller.clone()),
             Some(Some(credentials)) => self.log_in(&credentials).await,
             Some(None) => Ok(self.caller.with_rejected_credentials()),
@@ -241,12 +317,18 @@ impl Call {
         }
     }
 
+    /// Returns `None` if the header does not have the form of a token.
+    fn parse_token(&self, header: &str) -> Option<Token> {
+        let (secret, index) = strip_scheme(header, "Bearer").unwrap_or(header).split_once('.')?;
+        let issued_at = Index(index.parse().ok()?);
+        let fixed_expiry = secret.split_once('-').map(|(_, end)| end.parse().unwrap_or(0));
+        Some(Token { hash: self.token_hash(secret), issued_at, fixed_expiry })
+    }
+
     /// Resolves a token to a caller. A token without a fixed expiry time is also renewed if necessary, so that it stays
     /// valid for at least half of its TTL after each use.
-    async fn identify_by_token(&self, token: &str) -> Result<Caller, Error> {
-        let parts = token.split_once('.').and_then(|(secret, index)| Some((secret, Index(index.parse().ok()?))));
-        let Some((secret, index)) = parts else { return Ok(self.caller.with_rejected_credentials()) };
-        let fixed_expiry = secret.split_once('-').map(|(_, end)| end.parse().unwrap_or(0));
+    async fn identify_by_token(&self, token: Token, is_urgent: bool) -> Result<Caller, Error> {
+        let Token { hash, issued_at, fixed_expiry } = token;
         let has_expired = match fixed_expiry {
             Some(end) => self.with_member_status(|member| member.unix_ns) >= end,
             None => matches!(self.limits().token_ttl, Some(TokenTtl::Fixed(..))),
@@ -254,7 +336,6 @@ impl Call {
         if has_expired {
             return Ok(self.caller.with_rejected_credentials());
         }
-        let hash = self.token_hash(secret);
         let (revision, now, applied) =
             self.with_member_status(|member| (member.auth.revision, member.status.log_time, member.status.applied));
         if let Some(cached) = self
@@ -267,10 +348,10 @@ impl Call {
             return Ok(self.caller_as(Some((&cached.user, cached.version))));
         }
         // If this member has not applied the token's log entry yet, a local read would reject a valid token.
-        let mode = if index > applied { LINEARIZABLE } else { STALE };
-        let reply =
-            decode_auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
-        let Ok(AuthReply::Token { user, version, end, ttl }) = reply else {
+        let mode = if issued_at > applied { LINEARIZABLE } else { STALE };
+        let outcome = self.as_member().submit(mode, AuthRequest::ShowToken { hash }.to_bytes(), is_urgent).await?;
+        let (_, reply) = error::result_of(outcome)?;
+        let Ok(AuthReply::Token { user, version, end, ttl }) = decode_auth_reply(&reply)? else {
             return Ok(self.caller.with_rejected_credentials());
         };
         let cache_ttl = Nanos(ttl.0 / CACHE_TTL_DIVISOR);

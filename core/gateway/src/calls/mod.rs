@@ -334,6 +334,7 @@ impl Calls {
         let future = serve(Call {
             id,
             caller,
+            token: None,
             options,
             deadline,
             is_confidential,

@@ -142,7 +142,10 @@ impl Call {
             ExecutionMode::Read(_) => ExecutionMode::Read(ReadMode::Stale),
             _ => return Err(read_only_error()),
         };
-        if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.with_member_status(MemberStatus::is_learner) {
+        if execution_mode != ExecutionMode::Read(ReadMode::Stale)
+            && self.with_member_status(MemberStatus::is_learner)
+            && !self.inbox.borrow().is_served_by_learners
+        {
             return Err(self.learner_rejection().await);
         }
         let deadline = self.request_deadline();

@@ -155,7 +155,7 @@ impl Call {
     }
 
     /// The revision that a snapshot must include: that of the cluster, or without a leader that of this member. Fails
-    /// if the member has a leader but stays behind it, or is a learner.
+    /// if the member has a leader but stays behind it.
     pub async fn snapshot_revision(&self) -> Result<Revision, Error> {
         // This turns off the usual rejection, so the request is retried while the member catches up.
         self.inbox.borrow_mut().has_had_effect = true;
@@ -180,7 +180,7 @@ impl Call {
     /// no timeout, and retries after every `UNAVAILABLE`, so it would hang at a member that cannot serve it. Therefore
     /// the Go client gets a code that it does not retry.
     pub fn snapshot_error(&self, cause: Error) -> Error {
-        if self.options.go_client.is_some() && matches!(cause.kind, Kind::Rejected | Kind::Learner) {
+        if self.options.go_client.is_some() && cause.kind == Kind::Rejected {
             Error { code: Code::FailedPrecondition, ..cause }
         } else {
             cause
@@ -206,7 +206,8 @@ impl Call {
                 return self.delayed_rejection().await;
             }
             Some(version) => version == GoClient::Since3_6,
-            None => self.version().is_at_least_3_6(),
+            // Patroni, jetcd and other clients try again only after `UNAVAILABLE`, whatever the server's version.
+            None => false,
         };
         let code = if uses_new_code { Code::FailedPrecondition } else { Code::Unavailable };
         Error { code, ..error::NOT_SUPPORTED_FOR_LEARNER }

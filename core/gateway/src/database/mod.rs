@@ -5,7 +5,7 @@
 //! | --- | --- | --- |
 //! | `key` | a revision and a counter; then `t` for a deletion | `KeyValue` |
 //! | `lease` | an id | [`Lease`] |
-//! | `meta` | `finishedCompactRev`, `scheduledCompactRev`, `consistent_index` | a revision, or a log index |
+//! | `meta` | `finishedCompactRev`, `scheduledCompactRev`, `consistent_index`, `storageVersion` | a revision, a log index or a version |
 //! | `auth` | `authEnabled`, `authRevision` | a byte, a number |
 //! | `authUsers`, `authRoles` | a name | `User`, `Role` |
 //! | `iosHead` | `head`, `digest` | the first line of a [backup](iosdb_store::files::backup); a [`Digest`] |

@@ -2,16 +2,19 @@
 //!
 //! etcd sorts its rows by revision, but Ios sorts its entries by key. So all rows are stored under the snapshot's
 //! revision, and older revisions are marked as compacted. Clients still see each key's true revisions, because etcd
-//! reads them from the row's value.
+//! reads them from the row's value. The exception is a range with `keys_only` in etcd 3.7, which reads only its index.
 
 use super::{
     AUTH, AUTH_ENABLED, COMPACTIONS, DIGEST, Digest, HEAD, IOS_HEAD, IOS_KEYS, IOS_PARTS, KEYS, LEASES, Lease, META,
     ROLES, USERS,
     bolt::{BucketBuilder, PageWriter},
 };
-use crate::messages::{
-    authpb::{Role, User, UserAddOptions},
-    mvccpb::KeyValue,
+use crate::{
+    Version,
+    messages::{
+        authpb::{Role, User, UserAddOptions},
+        mvccpb::KeyValue,
+    },
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -31,6 +34,7 @@ const BUCKETS: [&str; 7] = ["alarm", "cluster", "members", "members_removed", LE
 /// blocks always give the same pages.
 pub struct Writer {
     head: Head,
+    version: Version,
     filter: BackupFilter,
     pages: PageWriter,
     buckets: BTreeMap<&'static str, BucketBuilder>,
@@ -49,13 +53,14 @@ pub struct Layout {
 }
 
 impl Writer {
-    pub fn new(head: Head) -> Self {
+    /// The database claims to have been written by this `version` of etcd.
+    pub fn new(head: Head, version: Version) -> Self {
         let buckets = BUCKETS.map(|name| (name, BucketBuilder::default())).into();
         let filter = BackupFilter::default();
         let pages = PageWriter::default();
         let digest = Digest::default();
         let auth = AuthStatus::default();
-        Self { head, filter, pages, buckets, digest, parts: 0, keys: 0, auth, non_bcrypt_hashes: 0 }
+        Self { head, version, filter, pages, buckets, digest, parts: 0, keys: 0, auth, non_bcrypt_hashes: 0 }
     }
 
     /// Converts the next block of the Ios snapshot. Returns the pages that this block completes.
@@ -95,6 +100,9 @@ impl Writer {
             self.put(KEYS, [&self.revision_key(0)[..], b"t"].concat(), deleted.encode_to_vec());
         }
         COMPACTIONS.into_iter().for_each(|key| self.put(META, key, self.revision_key(0)));
+        if self.version.is_at_least_3_6() {
+            self.put(META, "storageVersion", self.version.cluster_version().to_string());
+        }
         self.put(AUTH, AUTH_ENABLED, [u8::from(self.auth.is_enabled)]);
         self.put(AUTH, "authRevision", (self.auth.revision + 1).to_be_bytes());
         self.put(IOS_HEAD, DIGEST, self.digest.0.to_be_bytes());

@@ -51,6 +51,8 @@ pub(super) struct Stream {
     uses_gzip: bool,
     /// False while the call waits for its caller to be authenticated.
     pub may_decompress: bool,
+    /// A further limit on decompressed messages, for a call that stays open although its caller is unknown.
+    pub decompressed_max: usize,
     is_public: bool,
     message_max: usize,
     /// Whether the method needs a request, and none has arrived.
@@ -106,6 +108,7 @@ impl Stream {
             taken_bytes: 0,
             uses_gzip,
             may_decompress: true,
+            decompressed_max: usize::MAX,
             is_public,
             message_max: if is_public { message_max.min(UNAUTHENTICATED_BYTES_MAX) } else { message_max },
             responder,
@@ -168,7 +171,8 @@ impl Stream {
         let length = self.message_length(&self.buffer).ok().flatten().expect("the message is complete");
         let compressed = self.take_buffered(length);
         let mut decompressed = Vec::new();
-        let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], self.message_max, &mut decompressed);
+        let limit = self.message_max.min(self.decompressed_max);
+        let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], limit, &mut decompressed);
         let cost = 4 * work::cost_of_copying(GZIP_SETUP_COST + length + decompressed.len());
         let result = result.and_then(|()| {
             self.awaits_request = false;

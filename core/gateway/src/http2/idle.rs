@@ -63,7 +63,8 @@ mod tests {
     #[test]
     fn an_idle_call_costs_no_work_and_misses_nothing() {
         let client = &mut Client::new("http://h:2379");
-        let server = &mut Http2Connection::new(Time::ZERO, Rc::default(), 100, 100, STREAMS_MAX, Nanos::FOREVER);
+        let server =
+            &mut Http2Connection::new(Time::ZERO, Rc::default(), 100, 100, crate::limits::STREAMS_MAX, Nanos::FOREVER);
         let mut calls = [(); 3].map(|()| client.open("/etcdserverpb.Watch/Watch", &[]).unwrap().unwrap());
         assert_eq!((settle(client, server).len(), server.buffered_bytes()), (3, 3 * STREAM_OVERHEAD_BYTES));
         calls[0].send(&());

@@ -44,9 +44,6 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Maximum number of concurrent streams on one connection: equal to a member's default limit on calls. Clients queue
-/// further calls.
-pub(crate) const STREAMS_MAX: u32 = 1 << 16;
 /// The limit on streams at the monitoring address. It is low, because unauthenticated clients may reach that address,
 /// and because each received frame makes the gateway poll all plain streams of the connection.
 pub(crate) const MONITORING_STREAMS_MAX: u32 = 32;
@@ -350,6 +347,12 @@ impl Protocol for Http2Connection {
         let Some(call) = self.activate_call(stream) else { return false };
         call.may_decompress = is_allowed;
         call.needs_decompression()
+    }
+
+    fn limit_decompression(&mut self, stream: u32, bytes_max: usize) {
+        if let Some(call) = self.activate_call(stream) {
+            call.decompressed_max = bytes_max;
+        }
     }
 
     fn convert_messages(&mut self, budget: Work, events: &mut Vec<Event>) -> Work {

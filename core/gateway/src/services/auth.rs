@@ -4,13 +4,14 @@ use crate::{
     calls::{Call, decode_auth_reply},
     error::{self, Code, Error},
     messages::{
-        authpb::permission::Type,
+        authpb::{Permission, permission::Type},
         etcdserverpb::{self as pb, ResponseHeader},
     },
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
 use iosdb_core::{Credentials, client::ExecutionMode, message::ReadMode, permissions::AuthStatus};
-use iosdb_store::auth::{AuthReply, AuthRequest};
+use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, ROOT};
 
 async fn execute(call: &Call, request: AuthRequest<'_>) -> Result<(Option<ResponseHeader>, AuthReply), Error> {
     let mode = if request.writes() { ExecutionMode::Write } else { ExecutionMode::Read(ReadMode::Leader) };
@@ -31,12 +32,13 @@ pub async fn disable(call: &Call, _: pb::AuthDisableRequest) -> Result<pb::AuthD
     Ok(pb::AuthDisableResponse { header })
 }
 
+/// As in etcd 3.7, anyone may call this method, so that a client can find out whether it has to log in.
 pub async fn status(call: &Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Error> {
-    let (header, reply) = match call.auth_status() {
-        initial_status @ AuthStatus { revision: 0, .. } => (call.local_header(), AuthReply::Status(initial_status)),
-        _ => execute(call, AuthRequest::Status).await?,
+    let status = match call.auth_status() {
+        initial_status @ AuthStatus { revision: 0, .. } => initial_status,
+        _ => call.current_auth_status().await?,
     };
-    let AuthReply::Status(status) = reply else { return Err(error::UNEXPECTED_REPLY) };
+    let header = call.local_header();
     Ok(pb::AuthStatusResponse { header, enabled: status.is_enabled, auth_revision: status.revision + 1 })
 }
 
@@ -106,7 +108,17 @@ pub async fn add_role(call: &Call, request: pb::AuthRoleAddRequest) -> Result<pb
 pub async fn role(call: &Call, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse, Error> {
     let (header, reply) = execute(call, AuthRequest::ShowRole { name: &request.role }).await?;
     let AuthReply::Permissions(permissions) = reply else { return Err(error::UNEXPECTED_REPLY) };
-    Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(Into::into).collect() })
+    let perm = if request.role == ROOT {
+        // The store always knows this role, but etcd finds it only after it has been added.
+        if !query_names(call, AuthRequest::Roles).await?.1.iter().any(|role| role == ROOT) {
+            return Err(AuthError::RoleNotFound.into());
+        }
+        // The role `root` may do everything, whatever it was granted. etcd shows that as one permission for all keys.
+        vec![Permission { perm_type: Type::Readwrite.into(), key: Bytes::new(), range_end: Bytes::from_static(b"\0") }]
+    } else {
+        permissions.into_iter().map(Into::into).collect()
+    };
+    Ok(pb::AuthRoleGetResponse { header, perm })
 }
 
 pub async fn grant_permission(

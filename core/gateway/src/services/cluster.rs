@@ -8,7 +8,7 @@ use crate::{
         self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
         MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
     },
-    status::{MemberStatus, member_id},
+    status::member_id,
 };
 use iosdb_core::{
     Addresses, Change, ChangeProgress, ConfiguredRole, Edit, EditError, Membership, Nanos, NodeId, NodeSet, Placement,
@@ -47,6 +47,9 @@ pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResp
         let id = match find_id(membership) {
             Some(id) if is_in_configuration(membership, id) => return Err(error::PEER_URL_EXISTS),
             Some(id) if !request.is_learner => return Ok(Edit { add: NodeSet::only(id), ..Edit::default() }),
+            None if request.is_learner && learner_count(membership) >= call.limits().learners_max => {
+                return Err(error::TOO_MANY_LEARNERS);
+            }
             id => id.or(membership.free_id()).ok_or(error::TOO_MANY_LEARNERS)?,
         };
         let addresses = Addresses { zone: zone.clone(), ..addresses.clone() };
@@ -134,11 +137,8 @@ pub async fn update(call: &Call, request: MemberUpdateRequest) -> Result<MemberU
 }
 
 /// The membership after a linearizable read. It includes all earlier changes, also those that the client has made at
-/// another member.
+/// another member. A learner rejects the read.
 async fn current_membership(call: &Call) -> Result<Membership, Error> {
-    if call.with_member_status(MemberStatus::is_learner) {
-        return Err(error::NOT_SUPPORTED_FOR_LEARNER);
-    }
     call.current_revision().await?;
     local_membership(call).await
 }
@@ -241,6 +241,10 @@ fn is_in_configuration(membership: &Membership, id: NodeId) -> bool {
 fn is_learner(membership: &Membership, id: NodeId) -> bool {
     !membership.voters.contains_key(&id)
         && membership.reservations.get(&id).is_none_or(|reservation| !reservation.promotes)
+}
+
+fn learner_count(membership: &Membership) -> usize {
+    listed_members(membership).into_keys().filter(|id| is_learner(membership, *id)).count()
 }
 
 /// The member that clients of etcd know by this id.

@@ -26,6 +26,7 @@ pub async fn campaign(call: &Call, campaign: CampaignRequest) -> Result<Campaign
 
 pub async fn proclaim(call: &Call, proclaim: ProclaimRequest) -> Result<ProclaimResponse, Error> {
     let leader = proclaim.leader.ok_or(error::MISSING_LEADER_KEY)?;
+    locks::check_holder_key(&leader.key)?;
     let put = Operation::put_with_lease(&leader.key, &proclaim.value, LeaseId(leader.lease.cast_unsigned()));
     let (revision, is_leader) = locks::write_if(call, fence_of(&leader).compare(), put).await?;
     if is_leader { Ok(ProclaimResponse { header: call.header(revision) }) } else { Err(error::NOT_ELECTED) }
@@ -34,6 +35,7 @@ pub async fn proclaim(call: &Call, proclaim: ProclaimRequest) -> Result<Proclaim
 /// Gives up the leadership. It is not an error if the leadership is already lost.
 pub async fn resign(call: &Call, resign: ResignRequest) -> Result<ResignResponse, Error> {
     let leader = resign.leader.ok_or(error::MISSING_LEADER_KEY)?;
+    locks::check_holder_key(&leader.key)?;
     let deletion = Transaction::default().when(fence_of(&leader).compare()).then(Operation::delete(&leader.key));
     let revision = locks::release(call, &leader.key, deletion.operation()).await?;
     Ok(ResignResponse { header: call.header(revision) })
@@ -57,7 +59,17 @@ pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse
 
 /// Reports the current leader, and then every change of the leader or of the value that the leader has proclaimed.
 /// Changes in quick succession may be reported as one.
+///
+/// As in etcd, a denial closes the stream without an error.
 pub async fn observe(call: &Call) -> Result<(), Error> {
+    match report_leaders(call).await {
+        Err(error) if error.is_denial() => Ok(()),
+        result => result,
+    }
+}
+
+async fn report_leaders(call: &Call) -> Result<(), Error> {
+    call.check_credentials().await?;
     let request: LeaderRequest = decode(call.request().await?)?;
     let mut observer = RecipeDriver::start(call, Observer::etcd_compatible(&request.name));
     let mut last_sent = None;

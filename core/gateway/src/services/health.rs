@@ -1,6 +1,6 @@
 //! The service `grpc.health.v1.Health`, which load balancers and the probes of Kubernetes call.
 //!
-//! The empty service name stands for the whole server, whose status is `SERVING` if `/readyz` succeeds. etcd, in
+//! The empty service name stands for the whole server, whose status is `SERVING` if the member is ready. etcd, in
 //! contrast, always reports that it is serving.
 
 use super::decode;

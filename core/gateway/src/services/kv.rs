@@ -15,6 +15,7 @@ use crate::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
         RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest, request_op::Request,
     },
+    rejections::Limit,
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
@@ -45,10 +46,7 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
 /// Sends the key-value pairs of each page as one message. The header, `count` and `more` come with the last pairs,
 /// as in etcd: Kubernetes stops reading when its page is full.
 pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Error> {
-    ranges::check(&request)?;
-    if !ranges::can_stream(&request) {
-        return Err(error::UNSUPPORTED_IN_RANGE_STREAM);
-    }
+    ranges::check_for_stream(&request)?;
     let read = async |strategy| read_first_page(call, &request, strategy).await;
     let (revision, partial, _permit) = begin_read(call, read, PartialRange::is_long).await?;
     let header = call.header(revision);
@@ -140,7 +138,22 @@ pub(super) fn put_response(
 
 pub async fn put(call: &Call, put: PutRequest) -> Result<(), Error> {
     check_put(&put)?;
-    write(call, encode_request(put_operation(&put)), Request::RequestPut(put), put_response).await
+    check_size_of_write(call, &put)?;
+    let lease = LeaseId(put.lease.cast_unsigned());
+    let result = write(call, encode_request(put_operation(&put)), Request::RequestPut(put), put_response).await;
+    match result {
+        // If both the key and the lease are missing, the store reports the key, but etcd reports the lease.
+        Err(error) if error.text == error::KEY_NOT_FOUND.text && lease != LeaseId::NONE => {
+            Err(if Box::pin(is_lease_missing(call, lease)).await { error::LEASE_NOT_FOUND } else { error })
+        }
+        result => result,
+    }
+}
+
+async fn is_lease_missing(call: &Call, lease: LeaseId) -> bool {
+    let read = encode_request(Operation::ShowLease { lease, keys: false });
+    let Ok((_, reply)) = call.execute(ranges::read_mode(false), read).await else { return false };
+    only_result(&reply).is_err_and(|error| error.kind == error::Kind::LeaseNotFound)
 }
 
 pub(super) fn delete_operation(request: &DeleteRangeRequest) -> Operation<'_> {
@@ -161,7 +174,17 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<(), Error
     if delete.key.is_empty() {
         return Err(error::EMPTY_KEY);
     }
+    check_size_of_write(call, &delete)?;
     write(call, encode_request(delete_operation(&delete)), Request::RequestDeleteRange(delete), delete_response).await
+}
+
+fn check_size_of_write(call: &Call, request: &impl Message) -> Result<(), Error> {
+    match call.limits().write_bytes_max {
+        Some(limit) if request.encoded_len() > limit => {
+            Err(error::REQUEST_TOO_LARGE.with_limit(Limit::MaxRequestBytes))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Executes one put or deletion, and replies. `payload` is `request`, encoded as an operation of the store.
@@ -185,6 +208,7 @@ pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<(), Err
     let has_overlap = transactions::check(&transaction, call.limits().transaction_operations_max)?;
     let execute = async |strategy| execute_transaction(call, &transaction, has_overlap, strategy).await;
     let result = if transactions::has_writes(&transaction) {
+        check_size_of_write(call, &transaction)?;
         execute(ReadStrategy::SingleRequest).await.map(|(revision, partial)| (revision, partial, None))
     } else {
         begin_read(call, execute, PartialTxn::is_long).await

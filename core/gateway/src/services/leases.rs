@@ -49,8 +49,7 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
     if grant.ttl > TTL_MAX {
         return Err(error::TTL_TOO_LARGE);
     }
-    // Grant at least one second: the protocol counts in whole seconds, and could not report a shorter TTL.
-    let ttl = Nanos::secs(grant.ttl.max(1).cast_unsigned());
+    let ttl = Nanos::secs(grant.ttl.max(0).cast_unsigned()).max(call.limits().lease_ttl_min);
     let (revision, reply) = call
         .execute(ExecutionMode::Write, encode_request(Operation::Grant { lease: to_lease_id(grant.id), ttl }))
         .await?;
@@ -81,7 +80,10 @@ impl<'c> RefreshBatch<'c> {
     fn new(call: &'c Call, ids: Vec<i64>, timeout: Nanos) -> Self {
         let leases = encode_list(&ids.iter().copied().map(to_lease_id).collect::<Vec<_>>());
         let payload = encode_request(Operation::Refresh { leases: List::new(&leases) });
-        let execution = call.give_up_if_unavailable(timeout, call.execute_urgently(ExecutionMode::Write, payload));
+        let execution = call.give_up_if_unavailable(timeout, async {
+            call.check_credentials().await?;
+            call.execute_urgently(ExecutionMode::Write, payload).await
+        });
         Self { ids, execution: Box::pin(execution), result: None }
     }
 
@@ -94,7 +96,8 @@ impl<'c> RefreshBatch<'c> {
     }
 }
 
-/// Responds to keep-alives in order. An unknown lease gets a TTL of 0, not an error.
+/// Responds to keep-alives in order. An unknown lease gets a TTL of 0, not an error. As in etcd, a stream with invalid
+/// credentials ends only when a keep-alive arrives.
 ///
 /// The keep-alives that arrive during one refresh are batched into the next. However, a client uses one stream for all
 /// its leases, and one lease must not expire while it waits for the slow commit of another. So slow refreshes overlap.

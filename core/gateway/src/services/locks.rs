@@ -53,8 +53,14 @@ pub(super) async fn lease_or_grant(call: &Call, lease: i64) -> Result<LeaseId, E
 }
 
 pub async fn unlock(call: &Call, unlock: UnlockRequest) -> Result<UnlockResponse, Error> {
+    check_holder_key(&unlock.key)?;
     let revision = release(call, &unlock.key, Operation::delete(&unlock.key)).await?;
     Ok(UnlockResponse { header: call.header(revision) })
+}
+
+/// Rejects the empty key, with the code that etcd's services `Lock` and `Election` use.
+pub(super) fn check_holder_key(key: &[u8]) -> Result<(), Error> {
+    if key.is_empty() { Err(Error { code: error::Code::Unknown, ..error::EMPTY_KEY }) } else { Ok(()) }
 }
 
 /// Executes the `deletion` of a holder's key, and returns the current revision.

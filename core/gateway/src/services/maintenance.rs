@@ -144,15 +144,16 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
         call.with_member_status(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.meta.index);
     let (layout, mut remaining_bytes, mut first_block) =
-        measure_database(call, snapshot.meta, Writer::new(head.clone())).await?;
+        measure_database(call, snapshot.meta, Writer::new(head.clone(), call.version())).await?;
     if layout.non_bcrypt_hashes > 0 {
         let users = layout.non_bcrypt_hashes;
         tracing::warn!(users, "an etcd that restores this snapshot cannot verify some passwords; see `bcrypt_cost`");
     }
     let header = call.header(snapshot.revision);
     let mut checksum = Checksum::default();
+    let storage_version = call.version().cluster_version().to_string();
     let response =
-        |blob, remaining_bytes| SnapshotResponse { header, remaining_bytes, blob, version: call.version().to_string() };
+        |blob, remaining_bytes| SnapshotResponse { header, remaining_bytes, blob, version: storage_version.clone() };
     let mut send = async |pages: Vec<u8>| {
         checksum.add(&pages);
         call.charge_memory(pages.len());
@@ -165,7 +166,7 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
         }
     };
     send(layout.first_pages).await;
-    let mut writer = Writer::new(head);
+    let mut writer = Writer::new(head, call.version());
     for number in 0..snapshot.meta.blocks() {
         // Read the block only when the client can take it. Otherwise the block would sit in memory.
         call.wait_for_capacity().await;

@@ -37,7 +37,9 @@ pub(crate) use transactions::is_valid;
 pub(crate) type Serve = fn(Call) -> CallFuture;
 
 const ANYONE: AuthRequirement = AuthRequirement::Nothing;
+const OPTIONAL: AuthRequirement = AuthRequirement::Optional;
 const STORE: AuthRequirement = AuthRequirement::Store;
+const DEFERRED: AuthRequirement = AuthRequirement::Deferred;
 const USER: AuthRequirement = AuthRequirement::Permission(ClusterPermission::User);
 const MONITOR: AuthRequirement = AuthRequirement::Permission(ClusterPermission::Monitor);
 const BACKUP: AuthRequirement = AuthRequirement::Permission(ClusterPermission::Backup);
@@ -56,6 +58,14 @@ macro_rules! methods {
                 _ => None,
             }
         }
+
+        /// Whether the method at `path` sends or receives many messages.
+        pub(crate) fn is_stream(path: &str) -> bool {
+            match path {
+                $($path => stringify!($serve) == "stream",)*
+                _ => false,
+            }
+        }
     };
 }
 
@@ -66,10 +76,10 @@ methods! {
     "/etcdserverpb.KV/DeleteRange": STORE => long_unary(kv::delete),
     "/etcdserverpb.KV/Txn": STORE => transaction(kv::transaction),
     "/etcdserverpb.KV/Compact": ROOT => unary(kv::compact),
-    "/etcdserverpb.Watch/Watch": STORE => stream(watches::watch),
+    "/etcdserverpb.Watch/Watch": DEFERRED => stream(watches::watch),
     "/etcdserverpb.Lease/LeaseGrant": STORE => unary(leases::grant),
     "/etcdserverpb.Lease/LeaseRevoke": STORE => unary(leases::revoke),
-    "/etcdserverpb.Lease/LeaseKeepAlive": STORE => stream(leases::keep_alive),
+    "/etcdserverpb.Lease/LeaseKeepAlive": DEFERRED => stream(leases::keep_alive),
     "/etcdserverpb.Lease/LeaseTimeToLive": STORE => long_unary(leases::time_to_live),
     "/etcdserverpb.Lease/LeaseLeases": STORE => long_unary(leases::list),
     "/etcdserverpb.Cluster/MemberList": USER => unary(cluster::members),
@@ -85,17 +95,17 @@ methods! {
     "/etcdserverpb.Maintenance/Snapshot": BACKUP => stream(maintenance::snapshot),
     "/etcdserverpb.Maintenance/MoveLeader": OPERATE => unary(maintenance::move_leader),
     "/etcdserverpb.Auth/AuthDisable": ROOT => unary(auth::disable),
-    "/etcdserverpb.Auth/AuthStatus": USER => unary(auth::status),
+    "/etcdserverpb.Auth/AuthStatus": OPTIONAL => unary(auth::status),
     "/grpc.health.v1.Health/Check": ANYONE => unary(health::check),
     "/grpc.health.v1.Health/List": ANYONE => unary(health::list),
     "/grpc.health.v1.Health/Watch": ANYONE => stream(health::watch),
-    "/v3lockpb.Lock/Lock": STORE => unary(locks::lock),
-    "/v3lockpb.Lock/Unlock": STORE => unary(locks::unlock),
-    "/v3electionpb.Election/Campaign": STORE => unary(elections::campaign),
-    "/v3electionpb.Election/Proclaim": STORE => unary(elections::proclaim),
-    "/v3electionpb.Election/Leader": STORE => unary(elections::leader),
-    "/v3electionpb.Election/Observe": STORE => stream(elections::observe),
-    "/v3electionpb.Election/Resign": STORE => unary(elections::resign),
+    "/v3lockpb.Lock/Lock": DEFERRED => recipe(locks::lock),
+    "/v3lockpb.Lock/Unlock": DEFERRED => recipe(locks::unlock),
+    "/v3electionpb.Election/Campaign": DEFERRED => recipe(elections::campaign),
+    "/v3electionpb.Election/Proclaim": DEFERRED => recipe(elections::proclaim),
+    "/v3electionpb.Election/Leader": DEFERRED => recipe(elections::leader),
+    "/v3electionpb.Election/Observe": DEFERRED => stream(elections::observe),
+    "/v3electionpb.Election/Resign": DEFERRED => recipe(elections::resign),
     "/etcdserverpb.Auth/Authenticate": ANYONE => unary(auth::authenticate),
     "/iospb.Identity/WhoAmI": USER => unary(identity::who_am_i),
     "/etcdserverpb.Auth/AuthEnable": ROOT => unary(auth::enable),
@@ -128,7 +138,13 @@ methods! {
 
 /// Whether a method needs no authentication. Each such method takes one short message.
 pub(crate) fn is_public(path: &str) -> bool {
-    find(path).is_some_and(|(requirement, _)| requirement == ANYONE)
+    find(path).is_some_and(|(requirement, _)| requirement.is_public())
+}
+
+/// Whether a learner serves a method although it needs the leader. As in etcd, operators may take backups at a learner.
+/// And etcd's Go client never retries `RangeStream` at another member, so a rejection would reach the application.
+pub(crate) fn is_served_by_learners(path: &str) -> bool {
+    matches!(path, "/etcdserverpb.Maintenance/Snapshot" | "/etcdserverpb.KV/RangeStream")
 }
 
 /// Serves a method with one request and one reply.
@@ -139,6 +155,23 @@ async fn unary<Q: Message + Default, R: Message>(
     let reply = serve(&call, decode(call.request().await?)?).await?;
     call.reply(&reply);
     Ok(())
+}
+
+/// Serves a unary method of the services `Lock` and `Election`. etcd implements them with a client of its own, and
+/// passes on that client's errors with their texts, but with the code `UNKNOWN`. Errors that make clients retry at
+/// another member keep their code here.
+async fn recipe<Q: Message + Default, R: Message>(
+    call: Call,
+    serve: impl AsyncFnOnce(&Call, Q) -> Result<R, Error>,
+) -> Result<(), Error> {
+    let result = async {
+        call.check_credentials().await?;
+        unary(call, serve).await
+    };
+    result.await.map_err(|error| match error.kind {
+        error::Kind::Denied | error::Kind::LeaseNotFound => Error { code: error::Code::Unknown, ..error },
+        _ => error,
+    })
 }
 
 /// Serves a unary method whose reply may be long. The handler sends the reply itself, so it can send it in parts.
@@ -164,7 +197,6 @@ async fn transaction<Q: Message + Default>(
 
 /// Serves a method that sends or receives many messages.
 async fn stream(call: Call, serve: impl AsyncFnOnce(&Call) -> Result<(), Error>) -> Result<(), Error> {
-    call.mark_as_stream();
     serve(&call).await
 }
 

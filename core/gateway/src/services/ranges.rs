@@ -71,7 +71,7 @@ pub(super) fn check(request: &RangeRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(error::EMPTY_KEY);
     }
-    if SortOrder::try_from(request.sort_order).is_ok() && SortTarget::try_from(request.sort_target).is_err() {
+    if SortOrder::try_from(request.sort_order).is_err() || SortTarget::try_from(request.sort_target).is_err() {
         return Err(error::BAD_SORT);
     }
     Ok(())
@@ -96,9 +96,14 @@ pub(super) fn needs_count(request: &RangeRequest) -> bool {
     !request.count_only && (is_limited || is_filtered(request))
 }
 
-/// Whether the method `RangeStream` supports the request.
-pub(super) fn can_stream(request: &RangeRequest) -> bool {
-    sort_order_of(request) == Order::default() && !is_filtered(request)
+/// Rejects a request that the method `RangeStream` does not support. As in etcd, any sort target is accepted if the
+/// request names no sort order. `etcdctl get --stream --sort-by` sends such requests.
+pub(super) fn check_for_stream(request: &RangeRequest) -> Result<(), Error> {
+    check(request)?;
+    if request.sort_order() != SortOrder::None && sort_order_of(request) != Order::default() {
+        return Err(error::SORT_IN_RANGE_STREAM);
+    }
+    if is_filtered(request) { Err(error::FILTER_IN_RANGE_STREAM) } else { Ok(()) }
 }
 
 fn is_filtered(request: &RangeRequest) -> bool {
@@ -141,11 +146,7 @@ fn range_operation(request: &RangeRequest, strategy: ReadStrategy, returned: u64
     }
 }
 
-/// The sort order of a request. As in etcd, an unknown sort order leaves the result in key order.
 pub(super) fn sort_order_of(request: &RangeRequest) -> Order {
-    if SortOrder::try_from(request.sort_order).is_err() {
-        return Order::default();
-    }
     let sort_by = match request.sort_target() {
         SortTarget::Key => SortBy::Key,
         SortTarget::Version => SortBy::Version,

@@ -165,10 +165,10 @@ impl WatchStream<'_> {
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Error> {
         let key = if create.key.is_empty() { b"\0" } else { &create.key[..] };
         let keys = key_range(key, &create.range_end);
-        let rejection = if let Some(denial) = self.check_permission(keys).await {
-            Some(cancel_reason(&denial).into())
-        } else if create.start_revision < 0 {
+        let rejection = if create.start_revision < 0 {
             Some(error::COMPACTED.text)
+        } else if let Some(denial) = self.check_permission(keys).await {
+            Some(cancel_reason(&denial).into())
         } else if matches!(keys, Keys::Between(first, end) if first >= end) {
             Some("mvcc: watcher range is empty".into())
         } else {
@@ -176,18 +176,18 @@ impl WatchStream<'_> {
             is_duplicate.then(|| "mvcc: duplicate watch ID provided on the WatchStream".into())
         };
         if let Some(reason) = rejection {
-            let watch_id = NO_WATCH;
-            let cancel_reason = reason.into_owned();
-            let rejection =
-                WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.empty_response() };
-            send_without_events(self.call, &rejection).await;
+            self.reject_creation(reason.into_owned()).await;
             return Ok(());
         }
         let (start, header) = match Revision(create.start_revision.cast_unsigned()) {
-            Revision(0) => {
-                let current = self.current_revision().await?;
-                (current.next(), self.call.header(current))
-            }
+            Revision(0) => match self.current_revision().await {
+                Ok(current) => (current.next(), self.call.header(current)),
+                Err(denial) if denial.is_denial() => {
+                    self.reject_creation(cancel_reason(&denial)).await;
+                    return Ok(());
+                }
+                Err(error) => return Err(error),
+            },
             start => (start, self.empty_response().header),
         };
         let has_filter = |filter| create.filters.contains(&(filter as i32));
@@ -223,11 +223,22 @@ impl WatchStream<'_> {
         Ok(())
     }
 
-    /// Returns an error if the caller may not watch `keys`. The node checks this too, but only after the `created`
-    /// response has been sent.
+    /// Reports a watch as created and canceled at once. The stream and its other watches continue. jetcd logs in again
+    /// only if it learns of an expired token in this way.
+    async fn reject_creation(&self, cancel_reason: String) {
+        let rejection =
+            WatchResponse { watch_id: NO_WATCH, created: true, canceled: true, cancel_reason, ..self.empty_response() };
+        send_without_events(self.call, &rejection).await;
+    }
+
+    /// Returns an error if the caller may not watch `keys`. The node checks the permission too, but only after the
+    /// `created` response has been sent.
     async fn check_permission(&self, keys: Keys<'_>) -> Option<Error> {
         if !self.call.auth_status().is_enabled {
             return None;
+        }
+        if let Some(denial) = self.call.check_credentials().await.err().filter(Error::is_denial) {
+            return Some(denial);
         }
         // The store authorizes both branches, so a read in the untaken branch checks access without being executed.
         let read = encode_request(Transaction::default().otherwise(Operation::count(keys)).operation());
@@ -239,8 +250,8 @@ impl WatchStream<'_> {
     async fn current_revision(&mut self) -> Result<Revision, Error> {
         if self.messages_before_read < self.handled_count {
             let received = self.call.received_count();
-            // Returning an error ends all watches of the stream. So a failed read is retried, unless this member is a
-            // learner, the caller is denied, or the call is rejected before it has any watch.
+            // Any error but a denial ends all watches of the stream. So a failed read is retried, unless this member is
+            // a learner, the caller is denied, or the call is rejected before it has any watch.
             let revision = loop {
                 match self.call.current_or_local_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,

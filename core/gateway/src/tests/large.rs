@@ -66,7 +66,30 @@ fn range_stream_sends_chunks_and_rejects_sorting() {
     }
     let descending = RangeRequest { sort_order: SortOrder::Descend.into(), ..all_keys() };
     let result = world.call::<RangeStreamResponse>("/etcdserverpb.KV/RangeStream", &descending);
-    assert_eq!(result, failure(Code::Unimplemented, "RangeStream supports neither sorting nor filters"));
+    assert_eq!(result, failure(Code::Unimplemented, "RangeStream does not support custom sort orders"));
+    let filtered = RangeRequest { min_mod_revision: 1, ..all_keys() };
+    let result = world.call::<RangeStreamResponse>("/etcdserverpb.KV/RangeStream", &filtered);
+    assert_eq!(result, failure(Code::Unimplemented, "RangeStream does not support revision filters"));
+}
+
+#[test]
+fn a_learner_serves_range_stream_because_clients_do_not_retry_it() {
+    let mut world = world_with(3, 1);
+    world.role = iosdb_core::message::ReportedRole::Learner;
+    let chunk = world.call::<RangeStreamResponse>("/etcdserverpb.KV/RangeStream", &all_keys()).unwrap();
+    assert_eq!(chunk.range_response.unwrap().count, 3);
+}
+
+#[test]
+fn range_stream_sorts_by_a_target_without_an_order() {
+    let mut world = World::new();
+    world.put("k2", "1");
+    world.put("k1", "2");
+    let request = RangeRequest { sort_target: SortTarget::Create.into(), ..all_keys() };
+    let chunk = world.call::<RangeStreamResponse>("/etcdserverpb.KV/RangeStream", &request).unwrap();
+    let response = chunk.range_response.unwrap();
+    assert_eq!(response.kvs[0].key, "k2");
+    assert_eq!(Ok(response), world.range(&request));
 }
 
 #[test]

@@ -271,3 +271,13 @@ fn requests_wait_for_the_windows_of_the_gateway() {
         assert!(calls.iter_mut().all(|call| call.next::<PutResponse>(&mut world).is_some()));
     }
 }
+
+#[test]
+fn clients_are_told_the_limit_on_streams() {
+    let mut world = World::new();
+    world.set_limits(Limits { streams_max: 3, ..Limits::default() });
+    world.gateway.receive(CONNECTION, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+    world.gateway.run_iteration(world.now, world.member());
+    let max_concurrent_streams = [0, 3, 0, 0, 0, 3];
+    assert!(world.gateway.take_output(CONNECTION).windows(6).any(|setting| setting == max_concurrent_streams));
+}

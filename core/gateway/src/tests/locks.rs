@@ -130,7 +130,7 @@ fn unlock(world: &mut World, key: &str) {
 fn lock_fails_without_its_lease_or_key() {
     let mut world = world_with_leases();
     let result = world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock_request(0xd));
-    assert_eq!(result, failure(Code::NotFound, "etcdserver: requested lease not found"));
+    assert_eq!(result, failure(Code::Unknown, "etcdserver: requested lease not found"));
     world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock_request(0xa)).unwrap();
     let waiting = [0xb, 0xc].map(|lease| start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock_request(lease)));
     world.call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: 0xb }).unwrap();

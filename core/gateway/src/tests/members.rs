@@ -98,6 +98,16 @@ fn member_add_reserves_a_limited_number_of_fresh_ids() {
 }
 
 #[test]
+fn the_limit_on_learners_does_not_apply_to_voters() {
+    let mut world = World::new();
+    world.set_limits(crate::Limits { learners_max: 2, ..Default::default() });
+    assert_eq!(add(&mut world, "http://h7:1", true).unwrap(), "5? in 1234?5?");
+    let too_many = failure(Code::FailedPrecondition, "etcdserver: too many learner members in cluster");
+    assert_eq!(add(&mut world, "http://h8:1", true), too_many);
+    assert!(add(&mut world, "http://h8:1", false).is_ok());
+}
+
+#[test]
 fn member_add_promotes_a_learner_that_has_joined_already() {
     let mut world = World::new();
     assert_eq!(

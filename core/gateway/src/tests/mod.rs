@@ -15,6 +15,7 @@ mod leases;
 mod limits;
 mod locks;
 mod members;
+mod tokens;
 mod transactions;
 mod transport;
 mod unavailable;
@@ -37,6 +38,7 @@ use iosdb_core::{
         Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection, ReportedRole, RequestKey,
         Status, Storage,
     },
+    permissions::Action,
     service::{Access, ApplyContext, Costs, EventCursor, Permissions, Service, Timed, Watchable},
 };
 use iosdb_store::{Limits as StoreLimits, Store};
@@ -71,6 +73,8 @@ struct World {
     unavailability: Option<Unavailability>,
     storage: Storage,
     membership: Membership,
+    /// Whether the node denies the reads for which their caller lacks the permission.
+    checks_permissions: bool,
     /// Whether the node accepts the next membership change and then loses it, as in a failover.
     loses_next_change: bool,
     rejects_changes: bool,
@@ -109,6 +113,7 @@ impl World {
             unavailability: None,
             storage: Storage::Writable,
             membership: members::membership(),
+            checks_permissions: false,
             loses_next_change: false,
             rejects_changes: false,
             stalled_requests: None,
@@ -217,6 +222,13 @@ impl World {
         let is_linearizable_read = matches!(request.body, Body::Read { mode: ReadMode::Leader, .. });
         if let Some(store) = self.leader_store.take_if(|_| is_linearizable_read) {
             self.store = store;
+        }
+        if let Body::Read { payload, .. } = &request.body
+            && self.checks_permissions
+            && let Err(denial) = self.store.authorize(request.caller.borrowed(), Action::Request(payload))
+        {
+            let response = ClientResponse::Rejected { request: key, rejection: Rejection::Denied(denial) };
+            return self.gateway.on_node_response(self.now, connection, response);
         }
         let response = match request {
             _ if self.is_rejected_as_unavailable(&request.body) => {

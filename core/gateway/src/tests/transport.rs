@@ -349,9 +349,6 @@ fn learner_serves_only_serializable_reads() {
     assert!(read(true).is_ok());
     assert_eq!(read(false), failure(Code::Unavailable, "etcdserver: rpc not supported for learner"));
     assert!(world.call::<StatusResponse>("/etcdserverpb.Maintenance/Status", &StatusRequest {}).unwrap().is_learner);
-    world.gateway = world.gateway.with_version(crate::Version::new(6, 0));
-    let read = world.range(&RangeRequest { key: bytes("a"), ..Default::default() });
-    assert_eq!(read, failure(Code::FailedPrecondition, "etcdserver: rpc not supported for learner"));
 }
 
 /// An HTTP/2 frame. The kinds in these tests are 1 (`HEADERS`), 3 (`RST_STREAM`), 4 (`SETTINGS`) and 9

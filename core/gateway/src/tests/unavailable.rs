@@ -286,9 +286,12 @@ fn learner_uses_the_error_code_of_the_clients_version() {
         (&[("client-api-version", "3.5")], Code::Unavailable),
         (&[("client-api-version", "3.6")], Code::FailedPrecondition),
         (&[("client-api-version", "3.7")], Code::FailedPrecondition),
+        (&[("user-agent", "Patroni")], Code::Unavailable),
     ] {
         let mut put = world.start_put(headers);
         assert_eq!(world.error_of(&mut put), not_for_learner(code));
+        let mut removal = world.start("/etcdserverpb.Cluster/MemberRemove", headers, &());
+        assert_eq!(world.error_of(&mut removal), not_for_learner(code));
     }
 
     world.become_unavailable(Unavailable::CatchingUp);
@@ -342,11 +345,17 @@ fn snapshot_succeeds_if_the_member_soon_catches_up_or_loses_its_leader() {
 }
 
 #[test]
-fn snapshot_at_a_learner_fails_with_an_error_that_the_go_client_does_not_retry() {
+fn a_learner_serves_snapshots_unless_it_stays_behind() {
     let mut world = World::new();
     world.put("k", "v");
     world.role = ReportedRole::Learner;
     let mut snapshot = world.start_snapshot(GO_CLIENT);
+    world.wait_millis(100);
+    assert!(snapshot.next::<SnapshotResponse>(&mut world).is_some(), "{:?}", snapshot.failure());
+
+    world.become_unavailable(Unavailable::CatchingUp);
+    let mut snapshot = world.start_snapshot(GO_CLIENT);
+    world.wait_millis(3010);
     assert_eq!(world.error_of(&mut snapshot).map(|(code, _)| code), Some(Code::FailedPrecondition));
 }
 

@@ -1,4 +1,4 @@
-//! Tests of authentication in the gateway. The fake node does no authorization.
+//! Tests of authentication in the gateway. The fake node does no authorization in these tests.
 
 use super::{CONNECTION, World, limits::put, transport::gzipped};
 use crate::{

@@ -376,6 +376,10 @@ impl Protocol for WebSocketConnection {
         is_allowed
     }
 
+    fn limit_decompression(&mut self, _: u32, bytes_max: usize) {
+        self.request_max = self.request_max.min(bytes_max);
+    }
+
     fn convert_messages(&mut self, budget: Work, events: &mut Vec<Event>) -> Work {
         // Replies come first, so that a client cannot pile them up by sending requests without pause.
         let mut work = self.exchange.render(budget);

@@ -17,6 +17,8 @@ pub struct Ports {
     pub clients: ClientPorts,
     pub http_rules: HttpRules,
     pub token_ttl: Option<TokenTtl>,
+    pub streams_max: Option<u32>,
+    pub learners_max: usize,
     pub peers: Vec<Port>,
     pub peer_tls: Option<TlsSettings>,
     /// Warnings for the log about flags that protect less than their names suggest.
@@ -92,7 +94,17 @@ impl Flags {
             warnings.push(self.error("cors", "`*` lets no page of another site in; list the origins"));
         }
         let clients = ClientPorts { etcd, metrics, tls, ..ClientPorts::default() };
-        Ok(Ports { clients, http_rules: self.http_rules(), token_ttl: self.token_ttl()?, peers, peer_tls, warnings })
+        Ok(Ports {
+            clients,
+            http_rules: self.http_rules(),
+            token_ttl: self.token_ttl()?,
+            // As in etcd, 0 means that there is no limit.
+            streams_max: Some(self.number("max-concurrent-streams")?).filter(|streams| *streams > 0),
+            learners_max: self.number("max-learners")?,
+            peers,
+            peer_tls,
+            warnings,
+        })
     }
 
     fn http_rules(&self) -> HttpRules {

@@ -59,8 +59,11 @@ pub(super) const TABLE: &[(FlagSupport, &str, &str)] = &[
     (Supported, "auto-compaction-mode=periodic auto-compaction-retention=0",
         "Ios also compacts when the history does not fit into its memory"),
     (Supported, "max-request-bytes=1572864 max-txn-ops=128",
-        "The limits of a value and of a transaction. They are lowered, with a warning, to 10 MiB or what memory \
-        allows, and to 10000"),
+        "The limits of a request that writes, and of a transaction. They are lowered, with a warning, to 10 MiB or \
+        what memory allows, and to 10000"),
+    (Supported, "max-concurrent-streams=4294967295",
+        "For each HTTP/2 connection, at most 65536. JSON clients do not share one limit, so none can block the others"),
+    (Supported, "max-learners=1", "For `member add --learner`. At most 8 members can be joining at a time"),
     (Supported, "watch-progress-notify-interval=10m", "For watches that ask for notifications"),
     (Supported, "log-level=info warning-unary-request-duration=300ms", "Slower requests are logged"),
     (Supported, "log-format=json log-outputs=default",
@@ -83,8 +86,8 @@ pub(super) const TABLE: &[(FlagSupport, &str, &str)] = &[
         "Leases always keep their remaining time"),
     (Ignored, "feature-gates downgrade-check-time", "This tunes parts of etcd that Ios does not have"),
     (Ignored, "pre-vote=true initial-election-tick-advance=true", "Elections always begin with a pre-vote"),
-    (Ignored, "strict-reconfig-check=true max-learners", "A new member changes no quorum until it has caught up"),
-    (Ignored, "grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout max-concurrent-streams \
+    (Ignored, "strict-reconfig-check=true", "A new member changes no quorum until it has caught up"),
+    (Ignored, "grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout \
         raft-read-timeout raft-write-timeout socket-reuse-address=false socket-reuse-port=false",
         "Ios has its own limits and socket options for connections"),
     (Ignored, "logger warning-apply-duration", "Ios has one logger, and its own limit for slow steps"),

@@ -37,7 +37,8 @@ fn translate(line: &str) -> Result<Translation, ConfigError> {
 #[test]
 fn flags_have_one_dash_or_two_and_override_variables() {
     let flags =
-        read("ETCD_NAME=a ETCD_DATA_DIR= ETCD_PORT=1 -unsafe-no-fsync -name b --experimental-max-learners=2").unwrap();
+        read("ETCD_NAME=a ETCD_DATA_DIR= ETCD_PORT=1 -unsafe-no-fsync -name b --experimental-compaction-batch-limit=2")
+            .unwrap();
     assert_eq!((flags.data(), flags.is_enabled("unsafe-no-fsync")), ("b.etcd".into(), true));
     assert_eq!((flags.ignored_flag_messages().count(), flags.unknown.concat()), (1, "ETCD_PORT".into()));
 }
@@ -62,6 +63,23 @@ fn ids_do_not_depend_on_the_order_of_members() {
     for cluster in ["a=http://a:1,b=http://b:1", "b=http://b:1,a=http://a:1,a=http://c:1"] {
         assert_eq!(translate(&format!("--name b --initial-cluster {cluster}")).unwrap().id, NodeId(1));
     }
+}
+
+#[test]
+fn streams_and_learners_are_limited_as_in_etcd() {
+    let limits = |line| translate(line).map(|Translation { ports, .. }| (ports.streams_max, ports.learners_max));
+    assert_eq!(limits("--max-concurrent-streams=0").unwrap(), (None, 1));
+    assert_eq!(limits("--max-concurrent-streams=3 --experimental-max-learners=2").unwrap(), (Some(3), 2));
+    assert!(limits("--max-concurrent-streams=-1").is_err() && limits("--max-learners=many").is_err());
+}
+
+#[test]
+fn the_shortest_lease_follows_from_the_election_timeout() {
+    let shortest_lease = |millis: u64| {
+        let file = translate(&format!("--election-timeout={millis}")).unwrap().file;
+        crate::Protocols::of(&file, &file.reservations().unwrap()).limits(&file.limits).lease_ttl_min
+    };
+    assert_eq!([500, 1000, 2000, 5000].map(shortest_lease), [1, 2, 3, 8].map(Nanos::secs));
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub use passwords::hash_password;
 use bytes::Bytes;
 use gateway_metrics::GatewayMetrics;
 use http::Router;
-use iosdb_core::{Addresses, Caller, ConnectionId, Credentials, Input, Time, message::ClientResponse};
+use iosdb_core::{Addresses, Caller, ConnectionId, Credentials, Input, Nanos, Time, message::ClientResponse};
 use iosdb_gateway::{Limits, Retention, TokenTtl, Version, browsers::HttpRules, faults::Plan};
 use iosdb_net::tls::{TlsMode, TlsSettings};
 use iosdb_server::{
@@ -44,6 +44,14 @@ pub struct Protocols {
     pub bcrypt_cost: Option<u32>,
     /// The lifetime of tokens that a login at this member sets for the cluster.
     pub token_ttl: Option<TokenTtl>,
+    /// The limit on the streams of one HTTP/2 connection, if it is lower than the gateway's own.
+    pub streams_max: Option<u32>,
+    /// The limit on the learners that clients of etcd may add, if any.
+    pub learners_max: Option<usize>,
+    /// Whether the limit on a value also applies to a whole write request of an etcd client, as in etcd.
+    pub limits_whole_writes: bool,
+    /// The cluster's election timeout, from which the shortest lease follows.
+    pub election_timeout: Nanos,
     /// The rules for requests from browsers. The host names of all addresses in the [`ServerConfig`] are allowed as
     /// well.
     pub http_rules: HttpRules,
@@ -74,6 +82,10 @@ impl Protocols {
             transaction_operations_max: clients.transaction_operations,
             progress_interval: clients.progress_interval,
             token_ttl: self.token_ttl,
+            streams_max: self.streams_max.unwrap_or(Limits::default().streams_max),
+            learners_max: self.learners_max.unwrap_or(Limits::default().learners_max),
+            write_bytes_max: self.limits_whole_writes.then_some(clients.request_bytes),
+            lease_ttl_min: Limits::lease_ttl_min_for(self.election_timeout),
             ..Limits::default()
         }
     }

@@ -3,7 +3,11 @@
 //! A client has one gRPC connection, and opens it on demand. A JSON call has a connection of its own. The driver never
 //! retries a write of a key, so a write that takes effect twice is a bug in the gateway.
 
-use super::{Driver, EtcdStep, State, Timer, executed_revision, json, leases::LeaseHolder};
+use super::{
+    Driver, EtcdStep, State, Timer, executed_revision, json,
+    leases::LeaseHolder,
+    watches::{WATCH, token_rejection},
+};
 use crate::oracles::{Context, EtcdEvent, Failure, Query, Reason, Reply, decode};
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
@@ -284,7 +288,7 @@ impl Driver<'_> {
             }
         }
         // Only the watch stream stays open for later requests.
-        if method.path != super::watches::WATCH {
+        if method.path != WATCH {
             stream.close();
         }
         (connection, Transport::Grpc(stream))
@@ -409,6 +413,11 @@ impl Driver<'_> {
         };
         match reply {
             Poll::Ready(Ok(Some(message))) => {
+                if call.method.path == WATCH
+                    && let Some(failure) = token_rejection(&message)
+                {
+                    return Some(Err(failure));
+                }
                 let is_json = matches!(call.transport, Transport::Json { .. });
                 sometimes!(self.world.outcome, EtcdJson, is_json);
                 Some(Ok(message))

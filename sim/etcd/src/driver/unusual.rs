@@ -59,7 +59,10 @@ fn mutate_range(range: &mut RangeRequest, rng: &mut Random) -> ExpectedRejection
             range.sort_target = UNKNOWN_VARIANT;
             return Some(Reason::InvalidSort);
         }
-        2 => range.sort_order = UNKNOWN_VARIANT,
+        2 => {
+            range.sort_order = UNKNOWN_VARIANT;
+            return Some(Reason::InvalidSort);
+        }
         3 => range.limit = -1,
         4 => {
             range.min_mod_revision = -1;

@@ -5,18 +5,28 @@ use super::{
     Driver,
     calls::{Method, Timeout},
 };
-use crate::oracles::{EtcdEvent, Query, Reply, watches::Watch};
+use crate::oracles::{EtcdEvent, Failure, Query, Reason, Reply, watches::Watch};
 use iosdb_core::Nanos;
 use iosdb_gateway::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };
 use iosdb_sim::{Oracle, Random, internals::describe::summarize};
+use prost::Message;
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const WATCHES_MAX: usize = 4;
 /// The pause before a client opens its stream again.
 const RESUME_DELAY: Nanos = Nanos::millis(50);
+
+/// The failure in a watch response that rejects the stream's token. A stream keeps its token, so the client gives the
+/// stream up and logs in again, as jetcd does.
+pub(super) fn token_rejection(response: &[u8]) -> Option<Failure> {
+    let response = WatchResponse::decode(response).ok().filter(|response| response.created && response.canceled)?;
+    let (_, text) = response.cancel_reason.split_once("desc = ")?;
+    let reason = Reason::of(text);
+    matches!(reason, Reason::NoUser | Reason::InvalidToken).then(|| Failure::Rejected(reason, text.to_owned()))
+}
 
 impl Driver<'_> {
     /// Creates or cancels a watch, requests a progress notification, or closes the connection.

@@ -143,7 +143,6 @@ impl<'a> Execution<'a> {
         }
         kvs.sort_by(|left, right| {
             let order = match range.sort_target() {
-                _ if SortOrder::try_from(range.sort_order).is_err() => Ordering::Equal,
                 SortTarget::Key => left.key.cmp(&right.key),
                 SortTarget::Version => left.version.cmp(&right.version),
                 SortTarget::Create => left.create_revision.cmp(&right.create_revision),

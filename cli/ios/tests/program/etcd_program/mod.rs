@@ -566,3 +566,35 @@ fn high_limits_are_lowered_and_a_login_sets_the_lifetime_of_tokens() {
     let mut show = hosts.command(&format!("auth token-ttl --user root --endpoints {}", hosts.plaintext_address(0)));
     assert_eq!(exit_code_and_output(show.env("IOS_PASSWORD", "secret")), (0, "7s\n".into()));
 }
+
+#[test]
+fn max_request_bytes_limits_a_whole_write_as_in_etcd() {
+    let hosts = Hosts::new();
+    let _member = hosts.start(0, &[], "");
+    // This is 810 KB in base64, and the limit is 1.5 MiB.
+    let long = "A".repeat(1_080_000);
+    let put = |key: &str| format!(r#"{{"request_put": {{"key": "{key}", "value": "{long}"}}}}"#);
+    hosts.call(0, "kv/txn", &format!(r#"{{"success": [{}]}}"#, put("YQ==")));
+    for (method, request) in [
+        ("txn", format!(r#"{{"success": [{}, {}]}}"#, put("YQ=="), put("Yg=="))),
+        ("put", format!(r#"{{"key": "{long}", "value": "{long}"}}"#)),
+        ("deleterange", format!(r#"{{"key": "{long}", "range_end": "{long}"}}"#)),
+    ] {
+        let reply = send_request(hosts.plaintext_address(0), &format!("POST /v3/kv/{method}"), "", request.as_bytes());
+        let body = String::from_utf8_lossy(&reply.body);
+        assert!(reply.status == 400 && body.contains("etcdserver: request is too large"), "{method}: {body:.200}");
+    }
+}
+
+#[test]
+fn only_the_alarm_corrupt_makes_a_member_unready() {
+    let hosts = Hosts::new();
+    let _member = hosts.start(0, &[], "");
+    let status = |path| get(hosts.plaintext_address(0), path).0;
+    for (alarm, expected) in [("NOSPACE", 200), ("CORRUPT", 503)] {
+        hosts.call(0, "maintenance/alarm", &format!(r#"{{"action": "ACTIVATE", "alarm": "{alarm}"}}"#));
+        eventually("the alarm is active", || status("/health") == 503);
+        eventually(alarm, || status("/readyz") == expected && status("/readyz/data_corruption") == expected);
+    }
+    eventually("the check can be excluded", || status("/readyz?exclude=data_corruption") == 200);
+}

@@ -47,7 +47,10 @@ fn valid_request(method: &str) -> Vec<u8> {
     }
 }
 
-/// Calls a gRPC method. Returns the first message of the reply, or the error.
+/// Stands for the result of a call that has ended with neither a message nor an error.
+const NO_MESSAGE: &str = "no message";
+
+/// Calls a gRPC method. Returns the first message of the reply, the error, or [`NO_MESSAGE`].
 fn call_grpc(address: SocketAddr, path: &str, token: Option<&str>) -> String {
     let mut socket = connect(address);
     let mut client = Client::new("http://h");
@@ -63,7 +66,8 @@ fn call_grpc(address: SocketAddr, path: &str, token: Option<&str>) -> String {
         }
         client.advance().unwrap();
         match call.as_mut().map(|call| call.poll_encoded()) {
-            Some(Poll::Ready(Ok(message))) => return String::from_utf8_lossy(&message.unwrap()).into_owned(),
+            Some(Poll::Ready(Ok(Some(message)))) => return String::from_utf8_lossy(&message).into_owned(),
+            Some(Poll::Ready(Ok(None))) => return NO_MESSAGE.to_owned(),
             Some(Poll::Ready(Err(error))) => return error.text,
             _ => socket.write_all(&client.take_output()).unwrap(),
         }
@@ -114,11 +118,15 @@ fn call_gateway(address: SocketAddr, path: &str, token: Option<&str>) -> String 
     let header = token.map_or(String::new(), |token| format!("Authorization: Bearer {token}\r\n"));
     let mut socket = connect(address);
     let mut response = String::new();
-    write!(socket, "POST {path} HTTP/1.1\r\nHost: h\r\n{header}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let head = format!("POST {path} HTTP/1.1\r\nHost: h\r\nConnection: close\r\n{header}");
+    write!(socket, "{head}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     while !response.contains('}') {
         let mut buffer = [0; 4096];
         let length = socket.read(&mut buffer).unwrap();
-        assert!(length > 0, "{response}");
+        if length == 0 {
+            assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+            return NO_MESSAGE.to_owned();
+        }
         response += &String::from_utf8_lossy(&buffer[..length]);
     }
     response
@@ -142,8 +150,15 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
         let grpc_responses = METHODS.iter().map(|path| (method_name(path), *path, call_grpc(address, path, token)));
         let json_responses = paths.iter().map(|(name, path)| (&**name, &**path, call_gateway(address, path, token)));
         for (name, path, response) in grpc_responses.chain(json_responses) {
-            let is_allowed = path.contains("Health") || rejection == FORBIDDEN && METHODS_FOR_ALL_USERS.contains(&name);
-            let expected = if name == "Authenticate" { "authentication failed" } else { rejection };
+            let is_allowed = path.contains("Health")
+                || rejection == NO_USER && name == "AuthStatus"
+                || rejection == FORBIDDEN && METHODS_FOR_ALL_USERS.contains(&name);
+            let expected = match name {
+                "Authenticate" => "authentication failed",
+                // As in etcd, this stream closes without an error.
+                "Observe" => NO_MESSAGE,
+                _ => rejection,
+            };
             assert!(
                 if is_allowed { !response.contains("etcdserver") } else { response.contains(expected) },
                 "{path}: {response}"

@@ -162,7 +162,11 @@ fn version(version: Version) -> Response {
 /// The response to `/health`, in etcd's format, where `health` is a string, not a boolean.
 fn health(uri: &Uri, report: &Report, metrics: &ProbeMetrics) -> Response {
     let extra = checks::health(report).into_iter().filter(|check| !probes::is_excluded(uri, check.name));
-    let failure = probes::included_checks(uri, report).into_iter().chain(extra).find_map(|check| check.failure);
+    // As in etcd, an alarm is reported before a missing leader, and both have etcd's texts.
+    let failure = match extra.chain(probes::included_checks(uri, report)).find(|check| check.failure.is_some()) {
+        Some(check) if check.name == "leader-known" => Some("RAFT NO LEADER".to_owned()),
+        check => check.and_then(|check| check.failure),
+    };
     metrics.record_health(failure.is_none());
     let (status, health) = if failure.is_none() { (200, "true") } else { (503, "false") };
     let body = serde_json::json!({"health": health, "reason": failure.unwrap_or_default()}).to_string();

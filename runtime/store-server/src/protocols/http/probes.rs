@@ -22,6 +22,7 @@ fn etcd_check_group(check: &Check, report: &Report) -> Option<&'static str> {
         "running" if status.role == ReportedRole::Quarantined => Some(SERIALIZABLE_READ),
         "running" if status.role == ReportedRole::Learner => Some(NON_LEARNER),
         "caught-up" if status.log_incomplete || status.unreadable_entries > 0 => Some(DATA_CORRUPTION),
+        "CORRUPT" => Some(DATA_CORRUPTION),
         "writable" => None,
         _ => Some(LINEARIZABLE_READ),
     }
@@ -46,7 +47,14 @@ pub(super) fn included_checks(uri: &Uri, report: &Report) -> Vec<Check> {
     let is_included = |check: &Check| {
         !etcd_check_group(check, report).into_iter().chain([check.name]).any(|name| is_excluded(uri, name))
     };
-    checks::readiness(report).into_iter().filter(is_included).collect()
+    all_checks(report).into_iter().filter(is_included).collect()
+}
+
+/// The checks of readiness. As in etcd, they include the alarm CORRUPT while it is active, so that a load balancer
+/// sends no readers to data that an operator distrusts.
+fn all_checks(report: &Report) -> Vec<Check> {
+    let is_corrupt = |check: &Check| check.name == "CORRUPT" && check.failure.is_some();
+    checks::readiness(report).into_iter().chain(checks::health(report).into_iter().filter(is_corrupt)).collect()
 }
 
 /// Whether `path` is `page` or a subpath of it.
@@ -62,7 +70,7 @@ pub(super) fn readyz(uri: &Uri, report: &Report, metrics: &ProbeMetrics) -> Resp
         })
     };
     if let Some(name) = uri.path().strip_prefix("/readyz/") {
-        let ios_checks = checks::readiness(report);
+        let ios_checks = all_checks(report);
         let checks = etcd_checks(&ios_checks).into_iter().chain(ios_checks).collect();
         return single_check(uri, "readyz", name, checks, metrics);
     }

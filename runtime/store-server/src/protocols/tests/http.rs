@@ -249,6 +249,7 @@ fn probes_accept_the_check_names_and_parameters_of_etcd() {
     ] {
         assert_eq!(fixture.get(path).0, expected, "{path}");
     }
+    assert_eq!(fixture.get("/health").1, "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n");
     assert_eq!(fixture.get("/livez?verbose=1").1, "[+]serializable_read ok\nok\n");
     assert_eq!(fixture.get("/livez?verbose&exclude=serializable_read").1, "ok\n");
     assert_eq!(fixture.get("/readyz/non_learner?verbose").1, "[+]non_learner ok\nok\n");
