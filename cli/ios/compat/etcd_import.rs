@@ -41,7 +41,11 @@ pub struct Etcd {
 
 impl Etcd {
     pub fn start(address: Ipv4Addr, directory: &Path) -> Self {
-        Self::serve(address, "http", directory, Vec::new())
+        Self::start_with_flags(address, directory, &[])
+    }
+
+    pub fn start_with_flags(address: Ipv4Addr, directory: &Path, flags: &[&str]) -> Self {
+        Self::serve(address, "http", directory, Vec::new(), flags)
     }
 
     /// Like [`Etcd::start`], but with TLS. Clients need a certificate too.
@@ -50,17 +54,17 @@ impl Etcd {
         let file = |name: &str| directory.join(name).display().to_string();
         let tls_options = [("--cacert", "ca"), ("--cert", "cert"), ("--key", "key")];
         let tls_options = tls_options.map(|(option, name)| [option.to_owned(), file(name)]).concat();
-        Self::serve(address, "https", directory, tls_options)
+        Self::serve(address, "https", directory, tls_options, &[])
     }
 
-    fn serve(address: Ipv4Addr, scheme: &str, directory: &Path, tls_options: Vec<String>) -> Self {
+    fn serve(address: Ipv4Addr, scheme: &str, directory: &Path, tls_options: Vec<String>, flags: &[&str]) -> Self {
         let url = format!("{scheme}://{address}:2379");
         let peers = format!("http://{address}:2380");
         let mut command = etcd_command();
         command.args(["--log-level", "error", "--data-dir"]).arg(directory.join("etcd"));
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
-        command.args(["--initial-cluster", &format!("default={peers}")]);
+        command.args(["--initial-cluster", &format!("default={peers}")]).args(flags);
         if let [_, authority, _, certificate, _, key] = &tls_options[..] {
             command.args(["--client-cert-auth", "--trusted-ca-file", authority]);
             command.args(["--cert-file", certificate, "--key-file", key]);

@@ -12,11 +12,13 @@ pub const INSTALL_HINT: &str = "To install the tools of these tests: cli/ios/com
 /// The directory of the tools that are not system packages.
 const TARGET_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target");
 
-/// The value of `PATH` for tools.
+/// The value of `PATH` for tools. The directory in `IOS_TEST_TOOLS` comes first, so that it can hold other releases.
 pub fn search_path() -> OsString {
+    let chosen = env::var_os("IOS_TEST_TOOLS").map(PathBuf::from);
     let local = ["etcd-3.5", "etcd-python/bin", "kubernetes/bin", "seaweedfs/bin"]
         .map(|directory| Path::new(TARGET_DIR).join(directory));
-    env::join_paths(local.into_iter().chain(env::split_paths(&env::var_os("PATH").unwrap_or_default()))).unwrap()
+    let inherited = env::var_os("PATH").unwrap_or_default();
+    env::join_paths(chosen.into_iter().chain(local).chain(env::split_paths(&inherited))).unwrap()
 }
 
 /// A command that runs the program `name`. Panics if the program is missing, so a call also serves as a check.

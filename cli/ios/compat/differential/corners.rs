@@ -15,6 +15,8 @@ use iosdb_gateway::{
         LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
         TxnRequest, TxnResponse, WatchCreateRequest, request_op::Request,
     },
+    messages::v3electionpb::{LeaderKey, ProclaimRequest, ResignRequest},
+    messages::v3lockpb::{LockRequest, UnlockRequest},
 };
 use prost::Message;
 use std::mem;
@@ -93,12 +95,36 @@ impl Comparison {
         self.await_and_compare_events();
     }
 
-    /// Tests a put that has two errors at once, and the order of keys with equal values in a range sorted by value.
+    /// Tests a put that has two errors at once, an unknown sort order, and the order of keys with equal values in a
+    /// range sorted by value.
     pub fn check_errors_and_ties(&mut self) {
+        let [ios, etcd] = self.call::<RangeResponse>(RANGE, &RangeRequest { sort_order: 3, ..all_keys() });
+        assert_eq!(ios.as_ref().unwrap_err().text, "etcdserver: invalid sort option");
+        if self.etcd_minor == 5 && etcd.is_ok() {
+            self.record_difference("an unknown sort order");
+        } else {
+            self.assert_same(&"an unknown sort order", &ios, &etcd);
+        }
         self.put(&PutRequest { ignore_value: true, lease: 99, ..put("missing", 0) });
         (0..40).for_each(|number| self.put_plain(&format!("tie/{number}"), &format!("{}", number * 7 % 3), 0));
         self.range(&RangeRequest { sort_order: 2, sort_target: 4, ..all_keys() });
         self.delete(&DeleteRangeRequest { key: "tie/".into(), range_end: "tie0".into(), prev_kv: true });
+    }
+
+    /// Tests invalid requests to the services `Lock` and `Election`, which must not succeed or write a key.
+    pub fn check_invalid_recipes(&mut self) {
+        // Without a lease in the request, etcd would grant one.
+        let leader = || Some(LeaderKey { lease: 99, ..Default::default() });
+        self.compare_error("/v3lockpb.Lock/Lock", LockRequest { name: "l".into(), lease: 99 });
+        self.compare_error("/v3lockpb.Lock/Unlock", UnlockRequest::default());
+        self.compare_error("/v3electionpb.Election/Proclaim", ProclaimRequest { leader: leader(), value: "v".into() });
+        self.compare_error("/v3electionpb.Election/Resign", ResignRequest { leader: leader() });
+    }
+
+    fn compare_error(&mut self, method: &str, request: impl Message) {
+        let requests = [request];
+        let [ios, etcd] = self.servers.each_mut().map(|server| server.call::<()>(method, &requests));
+        self.assert_same(&method, &ios, &Err(etcd.unwrap_err()));
     }
 
     pub fn check_lease_ttls(&mut self) {
@@ -115,8 +141,8 @@ impl Comparison {
                 if ios.id > 0 && mem::replace(&mut ios.id, etcd.id) != etcd.id {
                     self.record_difference("chosen lease ids");
                 }
-                if (ios.ttl, etcd.ttl) == (1, 2) || (ios.ttl == century && etcd.ttl > century) {
-                    self.record_difference(if ttl < 2 { "shortest lease" } else { "longest lease" });
+                if ios.ttl == century && etcd.ttl > century {
+                    self.record_difference("longest lease");
                     ios.ttl = etcd.ttl;
                 }
             }

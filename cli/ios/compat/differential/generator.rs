@@ -38,6 +38,8 @@ const EXTREME_INTEGERS: [i64; 8] = [-1, -2, i64::MIN, i64::MAX, i64::MAX - 1, (1
 
 pub struct Generator {
     rng: ChaCha8Rng,
+    /// Whether etcd rejects unknown sort options. etcd 3.5 ignores an unknown order, and crashes on an unknown target.
+    uses_unknown_sort_options: bool,
     /// The current revision of both servers.
     pub revision: i64,
     /// The revision at which both servers were last compacted.
@@ -49,8 +51,8 @@ pub fn operation(request: Request) -> RequestOp {
 }
 
 impl Generator {
-    pub fn new(seed: u64) -> Self {
-        Self { rng: ChaCha8Rng::seed_from_u64(seed), revision: 1, compacted_revision: 0 }
+    pub fn new(seed: u64, uses_unknown_sort_options: bool) -> Self {
+        Self { rng: ChaCha8Rng::seed_from_u64(seed), uses_unknown_sort_options, revision: 1, compacted_revision: 0 }
     }
 
     pub fn random_below(&mut self, bound: i64) -> i64 {
@@ -73,6 +75,12 @@ impl Generator {
     /// One of the `count` values of an enum, or occasionally an unknown value.
     fn enum_value(&mut self, count: i64) -> i32 {
         if self.one_in(25) { self.pick(&[count as i32, -1, i32::MAX]) } else { self.random_below(count) as i32 }
+    }
+
+    fn sort_option(&mut self, count: i64) -> i32 {
+        // Sample in either case, so that a seed gives the same requests for all releases of etcd.
+        let option = self.enum_value(count);
+        if self.uses_unknown_sort_options || (0..count).contains(&option.into()) { option } else { 0 }
     }
 
     fn key(&mut self) -> Bytes {
@@ -121,9 +129,8 @@ impl Generator {
             limit: self
                 .sometimes(2, |this| if this.one_in(8) { this.pick(&EXTREME_INTEGERS) } else { this.random_below(8) }),
             revision: self.sometimes(4, Self::revision),
-            sort_order: self.sometimes(2, |this| this.enum_value(3)),
-            // An unknown sort target crashes etcd.
-            sort_target: self.sometimes(2, |this| this.random_below(5) as i32),
+            sort_order: self.sometimes(2, |this| this.sort_option(3)),
+            sort_target: self.sometimes(2, |this| this.sort_option(5)),
             serializable: self.one_in(4),
             keys_only: self.one_in(4),
             count_only: self.one_in(8),

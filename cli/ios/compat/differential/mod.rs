@@ -2,11 +2,14 @@
 //! state must match, except for the differences that `docs/reference/etcd.md` lists. Each listed difference must occur
 //! at least once.
 //!
-//! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` is their seed.
+//! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` is their seed. To compare
+//! with a later release than 3.5, put its `etcd` and `etcdutl` into a directory, and name that in `IOS_TEST_TOOLS`.
 
 mod corners;
 mod generator;
+mod restored;
 mod server;
+mod tokens;
 mod users;
 mod watches;
 
@@ -42,6 +45,11 @@ use watches::Stream;
 const ETCD_PAGE: &str = include_str!("../../../../docs/reference/etcd.md");
 /// The heading in [`ETCD_PAGE`] above the table of the known differences in responses.
 const RESPONSES_HEADING: &str = "## Differences in single answers";
+/// The heading above the differences that occur only with some releases of etcd.
+const RELEASES_HEADING: &str = "## Where etcd's releases differ";
+/// With bcrypt, etcd can verify the passwords in a snapshot of Ios. The election timeout is the default of etcd,
+/// because the shortest lease follows from it.
+const SETTINGS: &str = "[node]\nbcrypt_cost = 4\n[timing]\nelection_timeout = \"1s\"\n";
 const RANGE: &str = "KV/Range";
 const PUT: &str = "KV/Put";
 const TXN: &str = "KV/Txn";
@@ -51,6 +59,8 @@ const GRANT: &str = "Lease/LeaseGrant";
 struct Comparison {
     servers: [Server; 2],
     streams: [Stream; 2],
+    /// The minor version of the etcd under comparison, such as 5 for 3.5.
+    etcd_minor: u32,
     generator: Generator,
     users: Users,
     /// The ids of the open watches. The watch with id 0 is never cancelled, and sees every change.
@@ -96,15 +106,20 @@ fn all_keys() -> RangeRequest {
 impl Comparison {
     /// Starts both servers. They stop when the returned `(Etcd, Cluster)` is dropped.
     fn start(seed: u64) -> (Self, (Etcd, Cluster)) {
-        require_etcd_3_5();
-        let cluster = Cluster::start(1, "");
+        let cluster = Cluster::start(1, SETTINGS);
         let etcd = Etcd::start(unique_loopback_address(), cluster.root.path());
         cluster.leader();
+        (Self::connect(seed, &cluster, &etcd), (etcd, cluster))
+    }
+
+    fn connect(seed: u64, cluster: &Cluster, etcd: &Etcd) -> Self {
+        let etcd_minor = etcd_minor_version();
         let mut servers = [cluster.etcd_address(0), etcd.address.parse().unwrap()].map(Server::connect);
-        let comparison = Self {
+        Self {
             streams: servers.each_mut().map(Stream::open),
             servers,
-            generator: Generator::new(seed),
+            etcd_minor,
+            generator: Generator::new(seed, etcd_minor >= 6),
             users: Users::default(),
             watches: BTreeSet::new(),
             start_revision_max: 0,
@@ -112,12 +127,19 @@ impl Comparison {
             call_count: 0,
             failed_calls: 0,
             events: 0,
-        };
-        (comparison, (etcd, cluster))
+        }
     }
 
     fn record_difference(&mut self, name: &'static str) {
         *self.differences.entry(name).or_default() += 1;
+    }
+
+    /// Checks that each observed difference is listed below `heading`, or in one of the general tables.
+    fn assert_no_unlisted_difference(&self, heading: &str) {
+        let listed = [heading, RESPONSES_HEADING, RELEASES_HEADING].map(listed_differences);
+        for name in self.differences.keys() {
+            assert!(listed.iter().any(|table| table.contains(name)), "the difference {name:?} is not documented");
+        }
     }
 
     #[track_caller]
@@ -176,16 +198,7 @@ impl Comparison {
     }
 
     fn put(&mut self, put: &PutRequest) {
-        let mut results = self.call::<PutResponse>(PUT, put);
-        if let [Err(ios), Err(etcd)] = &mut results
-            && put.ignore_value
-            && ios.text.ends_with("key not found")
-            && etcd.text.ends_with("lease not found")
-        {
-            self.record_difference("one of several errors");
-            *ios = etcd.clone();
-        }
-        self.assert_same(put, &results[0], &results[1]);
+        self.call_expecting_equal::<PutResponse>(PUT, put);
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) {
@@ -195,14 +208,20 @@ impl Comparison {
     fn range(&mut self, range: &RangeRequest) {
         let mut results = self.call::<RangeResponse>(RANGE, range);
         if let [Ok(ios), Ok(etcd)] = &mut results {
-            self.align_ties(range, ios, etcd);
+            self.align_range(range, ios, etcd);
         }
         self.assert_same(range, &results[0], &results[1]);
     }
 
     /// Tolerates a different order among keys that compare equal in a sorted range. etcd uses Go's sort, which is
-    /// stable only for up to 12 items.
-    fn align_ties(&mut self, range: &RangeRequest, ios: &mut RangeResponse, etcd: &RangeResponse) {
+    /// stable only for up to 12 items. Also tolerates that etcd 3.7 omits the leases if only keys are requested.
+    fn align_range(&mut self, range: &RangeRequest, ios: &mut RangeResponse, etcd: &RangeResponse) {
+        if self.etcd_minor >= 7 && range.keys_only && range.sort_target() != SortTarget::Value {
+            for pair in ios.kvs.iter_mut().filter(|pair| pair.lease != 0) {
+                self.record_difference("the lease with `keys_only`");
+                pair.lease = 0;
+            }
+        }
         let sort_key = |pair: &KeyValue| match range.sort_target() {
             SortTarget::Key => (0, pair.key.clone()),
             SortTarget::Value => (0, pair.value.clone()),
@@ -223,9 +242,8 @@ impl Comparison {
         let mut results = self.call::<TxnResponse>(TXN, transaction);
         match &mut results {
             [Ok(ios), Ok(etcd)] => self.align_branch(transaction, ios, etcd),
-            // etcd validates all puts before any range request, so it may report a different error than Ios.
-            [Err(ios), Err(etcd)] if ios.text.contains("required revision") && etcd.text.ends_with("not found") => {
-                self.record_difference("one of several errors");
+            [Err(ios), Err(etcd)] if self.is_other_choice_of_error(ios, etcd) => {
+                self.record_difference("one of several errors in a transaction");
                 *ios = etcd.clone();
             }
             _ => {}
@@ -233,14 +251,23 @@ impl Comparison {
         self.assert_same(transaction, &results[0], &results[1]);
     }
 
-    /// Applies [`Comparison::align_ties`] to every range request in the branch that was taken.
+    /// Whether the servers have reported different errors because they check a transaction in different orders.
+    fn is_other_choice_of_error(&self, ios: &CallError, etcd: &CallError) -> bool {
+        if self.etcd_minor >= 7 {
+            ios.text.ends_with("key not found") && etcd.text.ends_with("lease not found")
+        } else {
+            ios.text.contains("required revision") && etcd.text.ends_with("not found")
+        }
+    }
+
+    /// Applies [`Comparison::align_range`] to every range request in the branch that was taken.
     fn align_branch(&mut self, transaction: &TxnRequest, ios: &mut TxnResponse, etcd: &TxnResponse) {
         let branch = if etcd.succeeded { &transaction.success } else { &transaction.failure };
         for ((operation, ios), etcd) in branch.iter().zip(&mut ios.responses).zip(&etcd.responses) {
             match (operation.request.as_ref().unwrap(), ios.response.as_mut().unwrap(), etcd.response.as_ref().unwrap())
             {
                 (Request::RequestRange(range), Response::ResponseRange(ios), Response::ResponseRange(etcd)) => {
-                    self.align_ties(range, ios, etcd);
+                    self.align_range(range, ios, etcd);
                 }
                 (Request::RequestTxn(nested), Response::ResponseTxn(ios), Response::ResponseTxn(etcd)) => {
                     self.align_branch(nested, ios, etcd);
@@ -294,6 +321,15 @@ impl Comparison {
         self.range(&all_keys());
         self.range(&RangeRequest { revision: self.generator.compacted_revision, ..all_keys() });
         self.compare_leases().into_iter().for_each(|id| self.time_to_live(&LeaseTimeToLiveRequest { id, keys: true }));
+    }
+
+    fn send_random_requests(&mut self, count: u64) {
+        for number in 1..=count {
+            self.random_request();
+            if number % 100 == 0 {
+                self.compare_whole_state();
+            }
+        }
     }
 
     fn random_request(&mut self) {
@@ -366,11 +402,17 @@ impl Comparison {
     }
 }
 
-/// Fails unless the installed `etcd` has a version for which the list of differences is valid.
-fn require_etcd_3_5() {
-    let version = require_success(tool("etcd").arg("--version"));
-    let patch = version.lines().next().and_then(|line| line.strip_prefix("etcd Version: 3.5.")?.parse::<u32>().ok());
-    assert!(patch.is_some_and(|patch| patch >= 30), "this needs etcd 3.5.30 or a later 3.5. {INSTALL_HINT}\n{version}");
+/// The minor version of the installed `etcd`. Fails if the list of differences is not valid for that release.
+fn etcd_minor_version() -> u32 {
+    let output = require_success(tool("etcd").arg("--version"));
+    let parse = || {
+        let (minor, patch) = output.lines().next()?.strip_prefix("etcd Version: 3.")?.split_once('.')?;
+        Some((minor.parse().ok()?, patch.parse().ok()?))
+    };
+    match parse() {
+        Some((minor @ 5, 30..=u32::MAX) | (minor @ 7, 1..)) => minor,
+        _ => panic!("this needs etcd 3.5.30 or a later 3.5, or 3.7.1 or a later 3.7. {INSTALL_HINT}\n{output}"),
+    }
 }
 
 fn env_number(name: &str, default: u64) -> u64 {
@@ -384,26 +426,26 @@ fn listed_differences(heading: &str) -> BTreeSet<&'static str> {
     rows.skip(2).map(|row| row.split('|').nth(1).unwrap().trim()).collect()
 }
 
-fn assert_differences_listed(observed: BTreeMap<&'static str, usize>, heading: &str) {
-    let observed: BTreeSet<_> = observed.into_keys().collect();
-    assert_eq!(observed, listed_differences(heading), "left: observed differences, right: documented ones");
+/// Checks that each difference below `heading` has occurred, and that each observed one is in some table.
+fn assert_differences_listed(observed: &BTreeMap<&'static str, usize>, heading: &str) {
+    let listed = listed_differences(heading);
+    let mut observed: BTreeSet<_> = observed.keys().copied().collect();
+    for other_heading in [RESPONSES_HEADING, RELEASES_HEADING].into_iter().filter(|other| *other != heading) {
+        observed = &observed - &listed_differences(other_heading);
+    }
+    assert_eq!(observed, listed, "left: observed differences, right: documented ones");
 }
 
 #[test]
 fn ios_and_etcd_differ_only_in_the_listed_ways() {
-    let requests = env_number("IOS_DIFFERENTIAL_REQUESTS", 2000);
     let seed = env_number("IOS_DIFFERENTIAL_SEED", 1);
     let (mut comparison, _servers) = Comparison::start(seed);
     let idle = comparison.begin_idle_streams();
     comparison.check_first_compaction();
     comparison.check_errors_and_ties();
+    comparison.check_invalid_recipes();
     comparison.check_lease_ttls();
-    for number in 1..=requests {
-        comparison.random_request();
-        if number % 100 == 0 {
-            comparison.compare_whole_state();
-        }
-    }
+    comparison.send_random_requests(env_number("IOS_DIFFERENTIAL_REQUESTS", 2000));
     comparison.check_limits();
     comparison.check_large_revision();
     comparison.compare_whole_state();
@@ -412,5 +454,5 @@ fn ios_and_etcd_differ_only_in_the_listed_ways() {
     println!(
         "seed {seed}: {calls} calls, {failed_calls} of them failed, {events} events; differences: {differences:#?}"
     );
-    assert_differences_listed(differences, RESPONSES_HEADING);
+    assert_differences_listed(&differences, RESPONSES_HEADING);
 }

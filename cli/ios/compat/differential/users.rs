@@ -6,7 +6,7 @@
 
 use super::{
     Comparison, GRANT, HasHeader, PUT, RANGE, TXN, assert_differences_listed, corners::watch_all, env_number,
-    generator::operation, server::Server, watches::Stream,
+    generator::operation, restored::Source, watches::Stream,
 };
 use iosdb_gateway::{
     Code,
@@ -19,6 +19,7 @@ use iosdb_gateway::{
 use prost::Message;
 use std::{collections::BTreeMap, mem};
 
+const VERDICTS_HEADING: &str = "## Differences in verdicts";
 const USERS: [&str; 4] = ["root", "ada", "bob", "eve"];
 const ROOT: usize = 0;
 const ROLES: [&str; 4] = ["one", "two", "three", "four"];
@@ -170,13 +171,11 @@ impl Comparison {
         }
         self.call_auth("UserGrantRole", &pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() });
         assert!(self.call_auth("AuthEnable", &pb::AuthEnableRequest {}));
-        for name in USERS {
-            let login = [pb::AuthenticateRequest { name: name.into(), password: name.into() }];
-            let log_in = |server: &mut Server| {
-                server.call::<pb::AuthenticateResponse>("Auth/Authenticate", &login).unwrap().remove(0).token
-            };
-            self.users.tokens.push(self.servers.each_mut().map(log_in));
-        }
+        self.log_in_all_users();
+    }
+
+    fn log_in_all_users(&mut self) {
+        self.users.tokens = USERS.map(|name| self.servers.each_mut().map(|server| server.log_in(name))).into();
     }
 
     /// The permissions of a role at both servers. They are sorted, because permissions with the same key have no
@@ -249,7 +248,7 @@ impl Comparison {
     /// Creates and cancels a watch in the user's own streams, and checks that both servers allow it or both deny it,
     /// except for known differences.
     fn check_random_watch_permission(&mut self, streams: &mut [Stream; 2]) {
-        let create = WatchCreateRequest { start_revision: 1 << 40, watch_id: 1, ..self.generator.watch() };
+        let create = WatchCreateRequest { start_revision: 1 << 60, watch_id: 1, ..self.generator.watch() };
         let request = RequestUnion::CreateRequest(create.clone());
         let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 1 });
         mem::swap(&mut self.streams, streams);
@@ -269,7 +268,7 @@ impl Comparison {
         let is_denied = ios.cancel_reason.contains("permission denied");
         assert!(is_unreadable || !is_denied, "Ios denied a watch of keys that the user can read: {create:?}");
         assert!(!is_unreadable || ios.canceled, "Ios allowed a watch of keys that the user cannot read: {create:?}");
-        if is_denied && !etcd.canceled && create.range_end == "\0" {
+        if self.etcd_minor == 5 && is_denied && !etcd.canceled && create.range_end == "\0" {
             self.record_difference("a watch without an end");
         } else if ios != etcd && !is_denied && is_unreadable && is_empty_interval(&create.key, &create.range_end) {
             self.record_difference(EMPTY_INTERVAL);
@@ -296,6 +295,16 @@ impl Comparison {
 
     /// Covers the cases that random requests reach too rarely for a short run.
     fn check_rare_cases(&mut self) {
+        let [ios, etcd] = self.permissions("root");
+        self.assert_same(&"the role root before it is added", &ios, &etcd);
+        self.call_auth("RoleAdd", &pb::AuthRoleAddRequest { name: "root".into() });
+        let [ios, etcd] = self.permissions("root").map(Result::unwrap);
+        assert_eq!(ios, [Permission { perm_type: 2, key: "".into(), range_end: "\0".into() }]);
+        if self.etcd_minor == 5 && etcd.is_empty() {
+            self.record_difference("`role get root`");
+        } else {
+            self.assert_same(&"the role root", &ios, &etcd);
+        }
         let permission = |end: &'static str| Permission { perm_type: 2, key: "a".into(), range_end: end.into() };
         ["b", "c", "b", "c"].into_iter().for_each(|end| self.grant_permission("one", permission(end)));
         self.call_auth("UserGrantRole", &pb::AuthUserGrantRoleRequest { user: "ada".into(), role: "one".into() });
@@ -317,39 +326,77 @@ impl Comparison {
     }
 }
 
+impl Comparison {
+    /// Opens a watch stream for each user. The stream of `root` becomes the main one, and watches all keys.
+    fn open_streams_of_users(&mut self) -> [[Stream; 2]; 4] {
+        let mut streams = [ROOT, 1, 2, 3].map(|user| {
+            self.act_as(user);
+            self.servers.each_mut().map(Stream::open)
+        });
+        mem::swap(&mut self.streams, &mut streams[ROOT]);
+        self.act_as(ROOT);
+        self.create_watch(&watch_all(0));
+        streams
+    }
+
+    fn send_random_requests_of_users(&mut self, streams: &mut [[Stream; 2]; 4], count: u64) {
+        for number in 1..=count {
+            self.act_as(ROOT);
+            match self.generator.random_below(40) {
+                _ if number % 100 == 0 => self.compare_whole_state(),
+                0..10 => self.random_auth_request(),
+                10 => self.random_key_request(),
+                _ => {}
+            }
+            let user = 1 + self.generator.random_below(3) as usize;
+            self.act_as(user);
+            self.random_request_of_user(&mut streams[user]);
+        }
+        self.act_as(ROOT);
+    }
+}
+
+#[test]
+fn authorization_is_the_same_after_a_restore() {
+    let seed = env_number("IOS_DIFFERENTIAL_SEED", 1);
+    let (mut original, _original_servers) = Comparison::start(seed);
+    original.turn_on_authentication();
+    let mut streams = original.open_streams_of_users();
+    original.send_random_requests_of_users(&mut streams, 200);
+    // The other test of restores covers leases, whose ids change.
+    for id in original.compare_leases() {
+        original.call_expecting_equal::<pb::LeaseRevokeResponse>(REVOKE, &pb::LeaseRevokeRequest { id });
+    }
+    if original.etcd_minor >= 7 {
+        // This etcd is no control for the keys in a snapshot of Ios: see "Rolling back" in `moving-from-etcd.md`.
+        original.delete(&pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false });
+    }
+
+    let (mut restored, _servers) = original.restore(Source::Ios, seed + 1);
+    restored.users.tokens = mem::take(&mut original.users.tokens);
+    restored.act_as(ROOT);
+    // etcd is no control here: it waits without end for the log index in the old token.
+    let with_old_token = restored.servers[0].call::<pb::RangeResponse>(RANGE, &[super::all_keys()]);
+    assert_eq!(with_old_token.unwrap_err().text, "etcdserver: invalid auth token");
+    restored.log_in_all_users();
+    let mut streams = restored.open_streams_of_users();
+    restored.send_random_requests_of_users(&mut streams, env_number("IOS_DIFFERENTIAL_REQUESTS", 500));
+    restored.assert_no_unlisted_difference(VERDICTS_HEADING);
+}
+
 #[test]
 fn authorization_differs_from_etcd_only_as_documented() {
-    let requests = env_number("IOS_DIFFERENTIAL_REQUESTS", 1000);
     let seed = env_number("IOS_DIFFERENTIAL_SEED", 1);
     let (mut comparison, _servers) = Comparison::start(seed);
     comparison.turn_on_authentication();
-    let mut streams = [ROOT, 1, 2, 3].map(|user| {
-        comparison.act_as(user);
-        comparison.servers.each_mut().map(Stream::open)
-    });
-    mem::swap(&mut comparison.streams, &mut streams[ROOT]);
-    comparison.act_as(ROOT);
-    comparison.create_watch(&watch_all(0));
+    let mut streams = comparison.open_streams_of_users();
     comparison.check_rare_cases();
-    for number in 1..=requests {
-        comparison.act_as(ROOT);
-        match comparison.generator.random_below(40) {
-            _ if number % 100 == 0 => comparison.compare_whole_state(),
-            0..10 => comparison.random_auth_request(),
-            10 => comparison.random_key_request(),
-            _ => {}
-        }
-        let user = 1 + comparison.generator.random_below(3) as usize;
-        comparison.act_as(user);
-        comparison.random_request_of_user(&mut streams[user]);
-    }
-    let Comparison { users: Users { verdicts, .. }, mut differences, .. } = comparison;
+    comparison.send_random_requests_of_users(&mut streams, env_number("IOS_DIFFERENTIAL_REQUESTS", 1000));
+    let Comparison { users: Users { verdicts, .. }, differences, .. } = comparison;
     println!("seed {seed}: allowed and denied: {verdicts:?}; differences: {differences:#?}");
     for method in [RANGE, PUT, DELETE, TXN, "Watch/Watch", KEEP_ALIVE, REVOKE] {
         let [allowed, denied] = verdicts[method];
         assert!(10 * allowed.min(denied) > allowed + denied, "{method} nearly always gets the same verdict");
     }
-    let response_differences = super::listed_differences(super::RESPONSES_HEADING);
-    differences.retain(|name, _| !response_differences.contains(name));
-    assert_differences_listed(differences, "## Differences in verdicts");
+    assert_differences_listed(&differences, VERDICTS_HEADING);
 }
