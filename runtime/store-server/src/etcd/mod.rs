@@ -28,6 +28,8 @@ use std::path::PathBuf;
 /// With `--auto-compaction-mode revision`, etcd compacts at this interval. Ios keeps revisions at least this long.
 const REVISION_MODE_TIME: Nanos = Nanos::secs(300);
 const REQUEST_BYTES_VARIABLE: &str = "IOS_NODE_MAX_REQUEST_BYTES";
+/// The lowest value of the setting `max_request_bytes`. etcd starts with any value.
+const REQUEST_BYTES_MIN: usize = 1 << 10;
 const BCRYPT_COST_DEFAULT: u32 = 10;
 const PROGRESS_INTERVAL_MIN: Nanos = Nanos::millis(100);
 const PROGRESS_INTERVAL_DEFAULT: Nanos = Nanos::secs(600);
@@ -51,7 +53,7 @@ impl Flags {
             file.options.addresses.insert(*member, self.addresses(peer, *member == id)?);
         }
         if env_vars().iter().all(|(name, _)| name != REQUEST_BYTES_VARIABLE) {
-            raise_request_limit(&mut file, self.number("max-request-bytes")?);
+            raise_request_limit(&mut file, self.number::<usize>("max-request-bytes")?.max(REQUEST_BYTES_MIN));
         }
         // If the settings do not fit into the member's resources, the error is reported later, when the member starts.
         let affordable_quota = file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
@@ -127,14 +129,15 @@ impl Flags {
         };
         let duration =
             |flag, unit, variable| self.duration(flag, unit).map(|value| (flag, variable, value.to_string()));
-        let number =
-            |flag, max, variable| self.number(flag).map(|value: usize| (flag, variable, value.min(max).to_string()));
+        let request_bytes =
+            self.number::<usize>("max-request-bytes")?.clamp(REQUEST_BYTES_MIN, ClientLimits::default().request_bytes);
+        let operations = self.number::<usize>("max-txn-ops")?.min(TXN_OPS_MAX);
         let mut settings = vec![
             duration("heartbeat-interval", "ms", "IOS_TIMING_HEARTBEAT")?,
             duration("election-timeout", "ms", "IOS_TIMING_ELECTION_TIMEOUT")?,
             duration("warning-unary-request-duration", "ns", "IOS_NODE_SLOW_REQUEST")?,
-            number("max-request-bytes", ClientLimits::default().request_bytes, REQUEST_BYTES_VARIABLE)?,
-            number("max-txn-ops", TXN_OPS_MAX, "IOS_NODE_MAX_TXN_OPS")?,
+            ("max-request-bytes", REQUEST_BYTES_VARIABLE, request_bytes.to_string()),
+            ("max-txn-ops", "IOS_NODE_MAX_TXN_OPS", operations.to_string()),
             ("bcrypt-cost", "IOS_NODE_BCRYPT_COST", self.bcrypt_cost()?.to_string()),
             (RETENTION, "IOS_NODE_HISTORY_TIME", time.to_string()),
         ];

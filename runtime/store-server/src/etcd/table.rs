@@ -60,7 +60,7 @@ pub(super) const TABLE: &[(FlagSupport, &str, &str)] = &[
         "Ios also compacts when the history does not fit into its memory"),
     (Supported, "max-request-bytes=1572864 max-txn-ops=128",
         "The limits of a request that writes, and of a transaction. They are lowered, with a warning, to 10 MiB or \
-        what memory allows, and to 10000"),
+        what memory allows, and to 10000. A request may always have 1 KiB"),
     (Supported, "max-concurrent-streams=4294967295",
         "For each HTTP/2 connection, at most 65536. JSON clients do not share one limit, so none can block the others"),
     (Supported, "max-learners=1", "For `member add --learner`. At most 8 members can be joining at a time"),

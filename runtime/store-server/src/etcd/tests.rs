@@ -74,6 +74,11 @@ fn streams_and_learners_are_limited_as_in_etcd() {
 }
 
 #[test]
+fn a_tiny_limit_on_requests_is_raised() {
+    assert_eq!(translate("--max-request-bytes=1").unwrap().file.limits.request_bytes, 1024);
+}
+
+#[test]
 fn the_shortest_lease_follows_from_the_election_timeout() {
     let shortest_lease = |millis: u64| {
         let file = translate(&format!("--election-timeout={millis}")).unwrap().file;
