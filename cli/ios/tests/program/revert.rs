@@ -5,6 +5,7 @@ use crate::{
     undo::{assert_exit_and_output, cluster_after_transactions},
 };
 use iosdb_client::{Operation, Store, Transaction};
+use iosdb_core::Revision;
 use std::{
     io::{BufRead, BufReader},
     process::Stdio,
@@ -161,4 +162,18 @@ fn a_killed_revert_at_a_follower_has_written_the_oldest_keys_and_a_repetition_wr
     assert_exit_and_output(&cluster, &command, 0, " to restore, 0 to delete, 0 to leave alone");
     let revisions = revisions(&cluster);
     assert!(revisions.len() == COUNT && revisions.is_sorted_by(|newer, older| newer > older), "{revisions:?}");
+}
+
+#[test]
+fn a_revert_from_the_oldest_revision_says_that_it_is_neither_atomic_nor_in_order() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    let command = create_and_delete(&cluster, 30, 1, 100_000);
+    let store = connect(&cluster);
+    let target: u64 = command.split(' ').find_map(|word| word.parse().ok()).unwrap();
+    store.compact(Revision(target + 1)).unwrap();
+    for warning in ["does not fit into one transaction", "restored in alphabetical order"] {
+        assert_exit_and_output(&cluster, &format!("{command} --dry-run"), 0, warning);
+    }
+    assert_exit_and_output(&cluster, &command, 0, "30 restored");
 }

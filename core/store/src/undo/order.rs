@@ -2,7 +2,8 @@
 //!
 //! Keys can depend on each other. For example, Kubernetes deletes an object whose owner is missing. So a revert is one
 //! transaction if possible. Otherwise it restores the keys in the order in which they were created, because an owner is
-//! normally older than its dependents. Deletions come last.
+//! normally older than its dependents. Deletions come first, in transactions of their own, because a full store
+//! accepts nothing else, and they may free the space that the restored keys need.
 
 use super::applier::{BATCH_BYTES_MAX, BATCH_STEPS_MAX};
 use crate::{OPERATIONS_MAX, limits::REQUEST_BYTES_HIGHEST};
@@ -18,7 +19,8 @@ const TRANSACTION_STEPS_MAX: usize = OPERATIONS_MAX / 3;
 pub struct PlannedWrite {
     /// The bytes of the encoded step, counted from the start of the plan's first page.
     pub location: Range<usize>,
-    /// The revision at which the key to restore was created. `None` for a deletion.
+    /// The revision at which the key to restore was created. `None` for a deletion, and 0 if the history no longer
+    /// has the revision.
     pub(super) created: Option<Revision>,
 }
 
@@ -30,7 +32,7 @@ pub struct WriteOrder {
 
 impl WriteOrder {
     pub(super) fn new(mut writes: Vec<PlannedWrite>) -> Self {
-        writes.sort_by_key(|write| (write.created.is_none(), write.created));
+        writes.sort_by_key(|write| write.created);
         Self { writes }
     }
 
@@ -38,6 +40,11 @@ impl WriteOrder {
     /// be lower: see [`Applier::size_probe`](super::Applier::size_probe).
     pub fn single_transaction(&self) -> Option<&[PlannedWrite]> {
         (transaction_len(&self.writes) == self.writes.len()).then_some(&self.writes)
+    }
+
+    /// Whether it is known for every key to restore when it was created. Keys for which it is unknown come first.
+    pub fn is_creation_order_known(&self) -> bool {
+        self.writes.iter().all(|write| write.created != Some(Revision(0)))
     }
 
     /// Splits the writes into small transactions.
@@ -53,7 +60,8 @@ impl WriteOrder {
                 let (part, rest) = group.split_at(transaction_len(group));
                 let part_bytes: usize = part.iter().map(|write| write.location.len()).sum();
                 let fits = batch.len() + part.len() <= BATCH_STEPS_MAX && batch_bytes + part_bytes <= BATCH_BYTES_MAX;
-                if !fits && !batch.is_empty() {
+                let follows_deletions = self.writes[batch.start].created.is_none() && part[0].created.is_some();
+                if (!fits || follows_deletions) && !batch.is_empty() {
                     batches.push(&self.writes[batch.clone()]);
                     batch.start = batch.end;
                     batch_bytes = 0;
@@ -103,6 +111,14 @@ mod tests {
         assert_eq!(batch_lengths(&order(4 << 20, [1; 5])), [2, 2, 1]);
         assert_eq!(batch_lengths(&order(10, [1; 11_000])), [10_922, 78]);
         assert!(order(10, []).batches().is_empty());
+    }
+
+    #[test]
+    fn deletions_come_first_in_batches_of_their_own() {
+        let write = |created| PlannedWrite { location: 0..10, created };
+        let restoration = write(Some(Revision(1)));
+        let order = WriteOrder::new(Vec::from([restoration.clone(), write(None), write(None)]));
+        assert_eq!(order.batches(), [&[write(None), write(None)][..], &[restoration]]);
     }
 
     #[test]

@@ -148,7 +148,9 @@ impl RevertPlanner {
         self.unlisted.extend(rest);
         self.listed_keys.clear();
         for pair in page.pairs.items() {
-            if self.selection.record(pair.key) {
+            // The listing may be that of the revision after the earlier state, as explained above.
+            let is_newer = self.scope.is_some_and(|scope| pair.metadata.created >= scope.first);
+            if !is_newer && self.selection.record(pair.key) {
                 self.listed_keys.insert(pair.key.to_vec(), pair.metadata.created);
             }
         }

@@ -234,20 +234,21 @@ fn a_revert_of_missing_keys_restores_them_in_the_order_of_creation_and_can_be_re
 }
 
 #[test]
-fn a_full_revert_of_patterns_deletes_newer_keys_last_and_only_if_they_match() {
+fn a_full_revert_of_patterns_deletes_newer_keys_first_and_only_if_they_match() {
     for uses_archive in [false, true] {
         let (before, mut cluster) = before_and_after_a_mistake();
         let patterns = ["r/*ps/a/", "r/sets/a", "r/apps/", "s"];
         let [_, writes, unmatched] = cluster.revert(&patterns, 6, uses_archive.then_some(before), false);
-        assert_eq!(writes, "restore r/sets/a/x, restore r/maps/a/kept, delete r/apps/a/new");
+        assert_eq!(writes, "delete r/apps/a/new, restore r/sets/a/x, restore r/maps/a/kept");
         assert_eq!(unmatched, "s");
     }
 }
 
 #[test]
 fn a_revert_reaches_the_state_before_the_oldest_revision_of_the_history() {
-    let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; put b 2"]);
+    let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; put b 2; put c 1"]);
     cluster.compact();
+    assert_eq!(cluster.clone().revert(&["a", "c"], 2, None, true)[2], "c", "it did not exist at revision 2");
     assert_eq!(cluster.revert(&["a", "b"], 2, None, false)[1..], ["restore a, restore b", ""]);
 }
 

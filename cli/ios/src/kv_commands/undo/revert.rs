@@ -61,13 +61,22 @@ pub fn revert(store: &Store, global: &Global, arguments: &Revert) -> Result<Exit
         return report.finish();
     }
     let order = planner.into_write_order();
-    let transactions = split_into_transactions(store, &plan, &order)?;
-    report.set_transaction_count(transactions.len());
-    if transactions.len() > 1 {
+    let single_transaction = single_transaction(store, &plan, &order)?;
+    let is_atomic = single_transaction.is_some();
+    let transactions = single_transaction.map_or_else(|| order.batches(), |writes| vec![writes]);
+    // The batches keep the keys of one revision together, so the only batch may still have to be split.
+    let transaction_count = if is_atomic { 1 } else { transactions.len().max(2) };
+    report.set_transaction_count(transaction_count);
+    if !is_atomic {
         print_notice(format_args!(
-            "warning: this does not fit into one transaction, and takes {}. {NOT_ATOMIC_HINT}",
-            transactions.len()
+            "warning: this does not fit into one transaction, and takes {transaction_count} or more. {NOT_ATOMIC_HINT}"
         ));
+        if !order.is_creation_order_known() {
+            print_notice(
+                "warning: the history no longer says when some of the keys were created, so those are restored in \
+                 alphabetical order. If the order matters, use --archive",
+            );
+        }
     }
     if options.dry_run {
         return report.finish();
@@ -77,7 +86,7 @@ pub fn revert(store: &Store, global: &Global, arguments: &Revert) -> Result<Exit
     for writes in &transactions {
         let mut applier = applier_for(&plan, writes).map_err(|error| writer.interruption_error(error))?;
         // The probe cannot foresee every rejection: one value may be too large, or another member has a lower limit.
-        let mut is_announced = transactions.len() > 1;
+        let mut is_announced = !is_atomic;
         while writer.send_next_request(&mut applier)? {
             if applier.is_split() && !is_announced {
                 print_notice(format_args!(
@@ -166,21 +175,21 @@ fn check_matches<'a>(
     Err(CommandError::new(Exit::NotDone, format!("not done: {}", problems.join("; "))))
 }
 
-/// Returns all writes as one transaction if the cluster accepts a request of that size, and otherwise as small batches.
-fn split_into_transactions<'a>(
+/// Returns all writes, if the cluster accepts them in one request.
+fn single_transaction<'a>(
     store: &Store,
     plan: &Spool,
     order: &'a WriteOrder,
-) -> Result<Vec<&'a [PlannedWrite]>, CommandError> {
-    let Some(writes) = order.single_transaction() else { return Ok(order.batches()) };
-    let Some(probe) = applier_for(plan, writes)?.size_probe() else { return Ok(vec![writes]) };
+) -> Result<Option<&'a [PlannedWrite]>, CommandError> {
+    let Some(writes) = order.single_transaction() else { return Ok(None) };
+    let Some(probe) = applier_for(plan, writes)?.size_probe() else { return Ok(Some(writes)) };
     match store.send(probe) {
-        Ok(_) => Ok(vec![writes]),
+        Ok(_) => Ok(Some(writes)),
         Err(StoreError::NotDone(WhyNotDone::Refused(Rejection::TooLarge { limit, actual }))) => {
             print_notice(format_args!(
                 "one transaction would have {actual} bytes, but the limit is {limit}; see `max_request_bytes`"
             ));
-            Ok(order.batches())
+            Ok(None)
         }
         Err(error) => Err(CommandError::from(error).into_preparation_error()),
     }

@@ -133,7 +133,8 @@ impl Revert {
                 return fail("of missing keys writes an existing key", step.key);
             }
             let earlier = last_change_before(step.key, scope.first).filter(|change| !change.deleted);
-            let creation = earlier.map_or(Revision(u64::MAX), |change| change.after.metadata.created);
+            // Deletions come first.
+            let creation = earlier.map_or(Revision(0), |change| change.after.metadata.created);
             if is_creation_known && creation < previous_creation {
                 return fail("does not write in the order of creation", step.key);
             }
