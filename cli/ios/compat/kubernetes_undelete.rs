@@ -189,15 +189,33 @@ struct Recipe {
     apply: String,
     still_terminating: String,
     resource_definition: String,
+    unfinished_resource_definition: String,
     use_archive: String,
 }
 
 impl Recipe {
     fn read() -> Self {
         // The page marks its blocks for one test, but the slow tests run them too.
-        let [define_function, find_revision, preview, apply, still_terminating, resource_definition, use_archive] =
-            blocks_marked_for("deleted_kubernetes_objects_come_back_with_their_uids", PAGE);
-        Self { define_function, find_revision, preview, apply, still_terminating, resource_definition, use_archive }
+        let [
+            define_function,
+            find_revision,
+            preview,
+            apply,
+            still_terminating,
+            resource_definition,
+            unfinished_resource_definition,
+            use_archive,
+        ] = blocks_marked_for("deleted_kubernetes_objects_come_back_with_their_uids", PAGE);
+        Self {
+            define_function,
+            find_revision,
+            preview,
+            apply,
+            still_terminating,
+            resource_definition,
+            unfinished_resource_definition,
+            use_archive,
+        }
     }
 }
 
@@ -242,6 +260,16 @@ fn deleted_kubernetes_objects_come_back_with_their_uids() {
     site.terminal.run(&recipe.still_terminating);
     site.terminal.run(&recipe.resource_definition);
 
+    // The resource definition is deleted again. This time a finalizer holds up the deletion.
+    let database = "/apis/example.com/v1/namespaces/default/databases/main";
+    site.await_status(database, 200);
+    let finalizers = json!({"metadata": {"finalizers": ["example.com/keep"]}});
+    site.kubernetes.expect_status(200, "PATCH", database, &finalizers.to_string());
+    site.delete(&format!("{DEFINITIONS}/databases.example.com"));
+    site.await_object("the database is marked", database, |_, object| {
+        object["metadata"]["deletionTimestamp"].is_string()
+    });
+
     // If the history begins in the middle of the deletion, the recipe must not settle for a marked namespace.
     let find_bank = recipe.find_revision.replace("shop", "bank");
     site.archive.await_caught_up(&site.cluster);
@@ -252,6 +280,8 @@ fn deleted_kubernetes_objects_come_back_with_their_uids() {
     site.terminal.run(&recipe.use_archive);
     site.terminal.run(&find_bank);
     site.terminal.type_block(&recipe.apply);
+    let (find_definition, _) = recipe.resource_definition.split_once("ios revert").unwrap();
+    site.terminal.run(&format!("{find_definition}{}", recipe.unfinished_resource_definition));
 
     site.assert_objects_stay(&expected, &namespaces, 2);
     assert_eq!(site.kubernetes.expect_status(200, "GET", &format!("{CONFIG_MAPS}/newer"), ""), newer);
