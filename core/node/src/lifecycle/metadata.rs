@@ -238,6 +238,8 @@ impl Metadata {
             return self.resume();
         }
         self.dismissed = Some(cluster);
+        // The operator may repeat the decision, because the cluster has turned out to be above the floor.
+        self.abandonments.retain(|known| known.cluster != cluster || known.revision_floor > highest_known);
         self.record_abandonment(Abandonment { cluster, revision_floor, stage: AbandonmentStage::ThisMemberResumed });
     }
 

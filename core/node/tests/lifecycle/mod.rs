@@ -258,6 +258,9 @@ fn abandoning_a_successor_with_long_revisions_continues_above_them() {
     let mut metadata = incoming.metadata;
     metadata.abandon(successor, Revision(7), now);
     assert!(metadata.revision_floor().unwrap().0 < LONG_REVISION_MIN);
+    let ahead_of_clock = Revision(metadata.revision_floor().unwrap().0 + 1_000_000_000);
+    metadata.abandon(successor, ahead_of_clock, now);
+    assert!(metadata.revision_floor().unwrap() > ahead_of_clock);
     metadata.abandon(successor, long_revision, now);
     assert!(metadata.revision_floor().unwrap() > long_revision);
 }

@@ -33,8 +33,8 @@ pub enum Recover {
         /// stopped
         #[arg(long, value_name = "CLUSTER", value_parser = parse_cluster_id)]
         abandon: Option<ClusterId>,
-        /// Any revision that the abandoned cluster has reported. Needed only if its revisions have 16 digits, as
-        /// after a takeover with version 1.0.0-rc.3
+        /// The highest revision that the abandoned cluster has reported. Needed only if that revision has 16 digits,
+        /// as after a takeover with version 1.0.0-rc.3, or if it came from a clock that was ahead
         #[arg(long, requires = "abandon")]
         revision: Option<u64>,
     },

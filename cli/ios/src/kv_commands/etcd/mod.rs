@@ -30,7 +30,10 @@ use crate::{
 use bytes::Bytes;
 use client::FIRST_KEY;
 use iosdb_client::{Executed, Part, Rejection, Store, StoreError, WhyNotDone};
-use iosdb_core::{LeaseId, Nanos, Revision, Time, backup::first_restored_number};
+use iosdb_core::{
+    LeaseId, Nanos, Revision, Time, UnixTime,
+    backup::{first_number_from_clock, first_restored_number},
+};
 use iosdb_gateway::{
     Code,
     client::CallError,
@@ -271,7 +274,15 @@ impl Import<'_> {
         }
         // The revision comes from the clock, as in a restore. So a later restore of this cluster continues above it.
         let highest = self.etcd.revision()?.max(0).cast_unsigned() + REVISION_GAP;
-        let revision = Revision(first_restored_number(highest, unix_ns()));
+        let now = unix_ns();
+        if first_number_from_clock(highest, now).is_none() {
+            print_notice(format_args!(
+                "warning: the clock of this machine shows {:.0}, which is wrong, or behind the revisions of etcd. The \
+                 revisions of Ios still begin above those of etcd",
+                UnixTime::from_nanos(now)
+            ));
+        }
+        let revision = Revision(first_restored_number(highest, now));
         let Executed { revision, .. } = self.store.execute(Operation::RaiseRevision { revision })?;
         if let Some(warning) = iosdb_server::long_revisions_warning(revision.0) {
             print_notice(format_args!("warning: {warning}"));
