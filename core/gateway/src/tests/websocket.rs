@@ -326,6 +326,7 @@ fn a_token_may_be_in_a_header_a_cookie_or_a_subprotocol() {
         ("Cookie: token=\"secret.4\"\r\n", true),
         ("Sec-WebSocket-Protocol: Bearer, secret.4\r\n", true),
         ("Sec-WebSocket-Protocol: Bearer,secret.4\r\nCookie: mytoken=other.4\r\n", true),
+        ("Sec-WebSocket-Protocol: Bearer, secret.4\r\nCookie: token=\r\n", true),
         ("Sec-WebSocket-Protocol: Bearer, secret.4\r\nCookie: token=other.4\r\n", false),
         ("Sec-WebSocket-Protocol: Bearer, other.4\r\n", false),
     ] {

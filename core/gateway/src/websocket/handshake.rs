@@ -67,7 +67,7 @@ pub(super) fn credentials(headers: &HeaderMap) -> Option<HeaderValue> {
         return Some(header);
     }
     let cookie = list_items(headers, COOKIE, b';').find_map(|cookie| cookie.strip_prefix(TOKEN_COOKIE_PREFIX));
-    let token = match cookie {
+    let token = match cookie.filter(|token| !token.is_empty()) {
         Some([b'"', token @ .., b'"']) | Some(token) => token,
         None => subprotocols(headers).skip_while(|name| *name != TOKEN_SUBPROTOCOL.as_bytes()).nth(1)?,
     };
