@@ -113,6 +113,10 @@ pub(crate) const LEASE_EXISTS: Error = Error::new(FailedPrecondition, "etcdserve
 pub(crate) const TTL_TOO_LARGE: Error = Error::new(OutOfRange, "etcdserver: too large lease TTL");
 pub(crate) const TOO_MANY_REQUESTS: Error =
     Error::new(ResourceExhausted, "etcdserver: too many requests").with_kind(Kind::TooManyRequests);
+// jetcd closes a watcher for good after most other codes.
+pub(crate) const TOO_MANY_STREAMS_WITHOUT_USER: Error =
+    Error::new(Unavailable, "too many streams from this address have no valid token; log in, and try again")
+        .with_kind(Kind::TooManyRequests);
 pub(crate) const ONLY_MONITORING: Error =
     Error::new(Code::PermissionDenied, "this address serves only health checks and metrics; use the `client` address");
 pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader").with_kind(Kind::NoResponse);

@@ -1001,9 +1001,6 @@ impl Gateway {
                 if services::is_stream(path) {
                     call.mark_as_stream();
                 }
-                if services::is_served_by_learners(path) {
-                    call.mark_as_served_by_learners();
-                }
                 if can_serve_at_once { serve(call) } else { Box::pin(admit(call)) }
             });
             if needs_auth_check {

@@ -26,6 +26,10 @@ pub(crate) const STREAMS_MAX: u32 = 1 << 16;
 /// The most calls that stay open for the unauthenticated clients of one IP address.
 pub(crate) const UNAUTHENTICATED_CALLS_MAX: usize = 1024;
 
+/// The most streams among those calls that stay open although their credentials were denied. The rest is left for the
+/// logins of their clients.
+pub(crate) const UNAUTHENTICATED_STREAMS_MAX: usize = UNAUTHENTICATED_CALLS_MAX / 2;
+
 /// A queue frees spare capacity once its length is less than its capacity divided by this number.
 const SHRINK_DIVISOR: usize = 4;
 

@@ -255,11 +255,6 @@ impl Call {
         self.inbox.borrow_mut().is_stream = true;
     }
 
-    /// Lets this call use the leader even if this member is a learner.
-    pub fn mark_as_served_by_learners(&self) {
-        self.inbox.borrow_mut().is_served_by_learners = true;
-    }
-
     /// Number of messages that have arrived so far.
     pub fn received_count(&self) -> u64 {
         self.inbox.borrow().received_count

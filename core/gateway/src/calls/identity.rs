@@ -9,7 +9,7 @@
 use super::{Call, inbox::Completion};
 use crate::{
     error::{self, Error},
-    limits::{TokenTtl, UNAUTHENTICATED_CALLS_MAX},
+    limits::{TokenTtl, UNAUTHENTICATED_STREAMS_MAX},
     passwords::{PASSWORD_BYTES_MAX, PasswordJob},
     rejections::Limit,
 };
@@ -119,7 +119,7 @@ impl Call {
             AuthRequirement::Nothing | AuthRequirement::Optional => Ok(()),
             AuthRequirement::Store => self.check_user().await,
             AuthRequirement::Deferred => match self.check_user().await {
-                Err(error) if error.is_denial() && self.may_stay_open_unauthenticated() => Ok(()),
+                Err(error) if error.is_denial() => self.admit_without_user(),
                 result => result,
             },
             AuthRequirement::Permission(permission) => self.authorize(AuthRequest::Check(permission).to_bytes()).await,
@@ -136,8 +136,12 @@ impl Call {
     }
 
     /// A stream stays open after a denial, so the number of such streams must be limited.
-    fn may_stay_open_unauthenticated(&self) -> bool {
-        self.shared.borrow().calls.of(self.inbox.borrow().tenant) <= UNAUTHENTICATED_CALLS_MAX
+    fn admit_without_user(&self) -> Result<(), Error> {
+        let inbox = self.inbox.borrow();
+        if inbox.is_stream && self.shared.borrow().calls.of(inbox.tenant) > UNAUTHENTICATED_STREAMS_MAX {
+            return Err(error::TOO_MANY_STREAMS_WITHOUT_USER);
+        }
+        Ok(())
     }
 
     /// Checks that the credentials with which the call began are valid now. See [`AuthRequirement::Deferred`].

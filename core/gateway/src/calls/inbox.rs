@@ -119,8 +119,6 @@ pub(super) struct Inbox {
     unread_bytes_max: usize,
     /// The call is streaming in at least one direction.
     pub is_stream: bool,
-    /// A learner serves this call with the help of the leader, instead of rejecting it.
-    pub is_served_by_learners: bool,
     /// The call may have changed something, or has sent a response. Its client must then not be told to repeat it.
     pub has_had_effect: bool,
     pub watches: BTreeSet<RequestId>,

@@ -142,9 +142,12 @@ impl Call {
             ExecutionMode::Read(_) => ExecutionMode::Read(ReadMode::Stale),
             _ => return Err(read_only_error()),
         };
+        // A learner serves streams with the help of the leader, because etcd's Go client does not reliably move them to
+        // another member. For example, it logs in before each attempt, so with two endpoints every attempt reaches the
+        // same one.
         if execution_mode != ExecutionMode::Read(ReadMode::Stale)
             && self.with_member_status(MemberStatus::is_learner)
-            && !self.inbox.borrow().is_served_by_learners
+            && !self.inbox.borrow().is_stream
         {
             return Err(self.learner_rejection().await);
         }

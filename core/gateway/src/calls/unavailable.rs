@@ -200,8 +200,6 @@ impl Call {
     /// state of every new or replaced member before its automatic promotion.
     pub(super) async fn learner_rejection(&self) -> Error {
         let uses_new_code = match self.options.go_client {
-            // The client resumes a stream only after `UNAVAILABLE`.
-            Some(_) if self.inbox.borrow().is_stream => false,
             Some(GoClient::Before3_5) if self.unavailability().is_some() && !self.inbox.borrow().has_had_effect => {
                 return self.delayed_rejection().await;
             }

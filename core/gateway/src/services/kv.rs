@@ -1,7 +1,7 @@
 //! The service `KV`: reads, writes, transactions and compaction.
 
 use super::{
-    OperationResult, decode_reply, encode_request, key_range, large_writes,
+    OperationResult, decode, decode_reply, encode_request, key_range, large_writes,
     long_ranges::RangePages,
     only_result,
     ranges::{self, PartialRange, ReadSnapshot, ReadStrategy},
@@ -45,7 +45,8 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
 
 /// Sends the key-value pairs of each page as one message. The header, `count` and `more` come with the last pairs,
 /// as in etcd: Kubernetes stops reading when its page is full.
-pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Error> {
+pub async fn range_stream(call: &Call) -> Result<(), Error> {
+    let request: RangeRequest = decode(call.request().await?)?;
     ranges::check_for_stream(&request)?;
     let read = async |strategy| read_first_page(call, &request, strategy).await;
     let (revision, partial, _permit) = begin_read(call, read, PartialRange::is_long).await?;

@@ -71,7 +71,7 @@ macro_rules! methods {
 
 methods! {
     "/etcdserverpb.KV/Range": STORE => long_unary(kv::range),
-    "/etcdserverpb.KV/RangeStream": STORE => long_unary(kv::range_stream),
+    "/etcdserverpb.KV/RangeStream": STORE => stream(kv::range_stream),
     "/etcdserverpb.KV/Put": STORE => long_unary(kv::put),
     "/etcdserverpb.KV/DeleteRange": STORE => long_unary(kv::delete),
     "/etcdserverpb.KV/Txn": STORE => transaction(kv::transaction),
@@ -139,12 +139,6 @@ methods! {
 /// Whether a method needs no authentication. Each such method takes one short message.
 pub(crate) fn is_public(path: &str) -> bool {
     find(path).is_some_and(|(requirement, _)| requirement.is_public())
-}
-
-/// Whether a learner serves a method although it needs the leader. As in etcd, operators may take backups at a learner.
-/// And etcd's Go client never retries `RangeStream` at another member, so a rejection would reach the application.
-pub(crate) fn is_served_by_learners(path: &str) -> bool {
-    matches!(path, "/etcdserverpb.Maintenance/Snapshot" | "/etcdserverpb.KV/RangeStream")
 }
 
 /// Serves a method with one request and one reply.

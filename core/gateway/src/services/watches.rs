@@ -246,17 +246,16 @@ impl WatchStream<'_> {
     }
 
     /// Returns a revision that was read after the current message arrived. Messages that arrived together share one
-    /// read. A learner cannot serve this read, so on a learner the call fails, and the client moves to another member.
+    /// read.
     async fn current_revision(&mut self) -> Result<Revision, Error> {
         if self.messages_before_read < self.handled_count {
             let received = self.call.received_count();
-            // Any error but a denial ends all watches of the stream. So a failed read is retried, unless this member is
-            // a learner, the caller is denied, or the call is rejected before it has any watch.
+            // Any error but a denial ends all watches of the stream. So a failed read is retried, unless the caller is
+            // denied, or the call is rejected before it has any watch.
             let revision = loop {
                 match self.call.current_or_local_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
-                    Err(error) if error.kind == error::Kind::Learner || error.is_denial() => return Err(error),
-                    Err(error) if error.kind == error::Kind::Rejected => return Err(error),
+                    Err(error) if error.is_denial() || error.kind == error::Kind::Rejected => return Err(error),
                     Err(_) => self.call.sleep(RETRY_DELAY).await,
                 }
             };

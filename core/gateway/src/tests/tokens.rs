@@ -4,8 +4,8 @@ use super::{CONNECTION, TestCall, World, transport::gzipped, users::world_with_a
 use crate::{
     Code,
     messages::etcdserverpb::{
-        AuthStatusResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, WatchCreateRequest,
-        WatchRequest, WatchResponse, watch_request::RequestUnion,
+        AuthStatusResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchRequest,
+        WatchResponse, watch_request::RequestUnion,
     },
 };
 use iosdb_core::{Caller, Nanos, message::ReportedRole, service::Access};
@@ -96,7 +96,9 @@ fn streams_without_a_user_are_capped_and_do_not_lock_out_users() {
         stream.next::<WatchResponse>(world);
         stream.failure()
     });
-    assert_eq!(failures.map(|(code, _)| code).collect::<Vec<_>>(), [Code::Unauthenticated; 6]);
+    assert_eq!(failures.map(|(code, _)| code).collect::<Vec<_>>(), [Code::Unavailable; 1030 - 512]);
+    // Like a login, this method needs no user, and so it shares the limit of the address with those streams.
+    assert!(world.call::<AuthStatusResponse>("/etcdserverpb.Auth/AuthStatus", &()).is_ok());
     let mut stream = world.open(WATCH, TOKEN);
     assert_eq!(create_watch(world, &mut stream), "");
 }
@@ -136,14 +138,13 @@ fn anyone_may_ask_whether_authentication_is_enabled() {
     assert_eq!(call.failure().unwrap().0, Code::Unauthenticated);
 }
 
-/// The Go client logs in right before it opens a stream, so a learner may not have applied the token yet.
 #[test]
-fn a_learner_that_lacks_a_new_token_lets_the_go_client_resume_its_stream() {
+fn a_learner_serves_the_streams_of_the_go_client() {
     let world = &mut World { role: ReportedRole::Learner, ..world_without_certificate() };
-    for (path, code) in [(WATCH, Code::Unavailable), ("/etcdserverpb.KV/Range", Code::FailedPrecondition)] {
-        let mut call = world.open(path, &[("token", "secret.5"), ("client-api-version", "3.7")]);
-        call.send(&RangeRequest::default());
-        assert_eq!(call.next::<()>(world), None);
-        assert_eq!(call.failure().unwrap().0, code, "{path}");
-    }
+    let headers = [TOKEN[0], ("client-api-version", "3.7")];
+    let mut watches = world.open(WATCH, &headers);
+    assert_eq!(create_watch(world, &mut watches), "");
+    let mut keep_alives = world.open(KEEP_ALIVE, &headers);
+    keep_alives.send(&LeaseKeepAliveRequest { id: 1 });
+    assert!(keep_alives.next::<LeaseKeepAliveResponse>(world).is_some(), "{:?}", keep_alives.failure());
 }

@@ -293,14 +293,13 @@ fn prev_kv_is_complete_or_the_watch_is_canceled() {
 }
 
 #[test]
-fn a_learner_ends_the_stream_of_a_watch_without_a_start_revision() {
+fn a_learner_serves_watches_with_and_without_a_start_revision() {
     let mut world = World::new();
     world.role = ReportedRole::Learner;
     let mut stream = open_watch_stream(&mut world);
     create_watch(&mut stream, watch_request("a", 1));
     create_watch(&mut stream, watch_request("a", 0));
-    assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
-    assert_eq!(stream.failure().expect("the stream has ended").1, "etcdserver: rpc not supported for learner");
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r1", "1 created r1"]);
 }
 
 #[test]
