@@ -42,8 +42,9 @@ pub struct MemberModel {
     /// For each reader and epoch: the number of the event at which this member last replied to the reader's
     /// `HighWaterAsk`.
     pub high_water_sent: BTreeMap<(NodeId, Epoch), u64>,
-    /// For each leader: the view of the latest heartbeat acknowledgement, and the event at which it was sent.
-    pub heartbeat_acks: BTreeMap<NodeId, (View, u64)>,
+    /// For each view: the event at which its latest acknowledgement was sent. Acknowledgements wait for the disk, so
+    /// one for an older view of the same leader can follow one for a newer view.
+    pub heartbeat_acks: BTreeMap<View, u64>,
     /// The highest request number sent to a peer by any incarnation with this data directory.
     request_number: u64,
     /// The highest request number used with the member's earlier data directories. Responses to those requests may

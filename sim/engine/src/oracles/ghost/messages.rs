@@ -110,7 +110,7 @@ impl Ghost {
                 }
                 if *promised > View::ZERO && *promised >= self.promised(node) {
                     let event = self.event_count;
-                    self.member(node).heartbeat_acks.insert(promised.node, (*promised, event));
+                    self.member(node).heartbeat_acks.insert(*promised, event);
                 }
                 self.check_request_number(node, *nonce)
             }
@@ -195,7 +195,7 @@ impl Ghost {
         checkpoint: Option<(Index, u64)>,
     ) -> Result<(), PropertyViolation> {
         let event = self.event_count;
-        self.member(node).heartbeat_acks.insert(view.node, (view, event));
+        self.member(node).heartbeat_acks.insert(view, event);
         if self.log.epochs().range_of(view.epoch())?.lease().is_some() {
             self.lease_grants.insert((node, view.node), (view, self.now));
         }
@@ -495,9 +495,8 @@ impl Ghost {
             return Ok(());
         }
         let follows = |id: &NodeId| {
-            let last = self.members[usize::from(id.0)].heartbeat_acks.get(&node);
-            *id == node
-                || last.is_some_and(|(acked_view, acked_at)| *acked_view == view && *acked_at > read.arrival_event)
+            let last = self.members[usize::from(id.0)].heartbeat_acks.get(&view);
+            *id == node || last.is_some_and(|acked_at| *acked_at > read.arrival_event)
         };
         let followers: NodeSet = self.machines.iter().filter(follows).collect();
         if self.log.epochs().range_of(view.epoch())?.quorums.is_phase2_quorum(followers) {
@@ -511,10 +510,9 @@ impl Ghost {
     /// The highest event number such that every member of some phase 2 quorum has acknowledged `node` in `view` at that
     /// event or later.
     pub(super) fn last_quorum_ack(&self, node: NodeId, view: View) -> Result<Option<u64>, PropertyViolation> {
-        let acked_at = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&node) {
+        let acked_at = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&view) {
             _ if *id == node => Some(self.event_count),
-            Some((acked_view, ack_event)) if *acked_view == view => Some(*ack_event),
-            _ => None,
+            ack_event => ack_event.copied(),
         };
         let quorums = &self.log.epochs().range_of(view.epoch())?.quorums;
         let acks: Vec<(NodeId, u64)> = self.machines.iter().filter_map(|id| Some((id, acked_at(&id)?))).collect();
