@@ -169,7 +169,8 @@ impl<P> Command<P> {
     }
 }
 
-/// The content of a *start entry*, the batch that starts a restored cluster.
+/// The content of a *start entry*, the batch that starts a restored cluster. In a new cluster, such an entry only
+/// raises the [feature level](feature_level).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StartEntry {
     /// The leader's time of day, in nanoseconds since 1970.
@@ -183,6 +184,11 @@ impl Batch {
     /// The no-op. It fills a gap in the log: an index at which no other batch can have been chosen.
     pub fn noop() -> Self {
         Self::from_validated_bytes(Bytes::from_static(&[NOOP]))
+    }
+
+    /// The start entry of a new cluster. An empty state ignores its content, so it only raises the feature level.
+    pub fn start_of_new_cluster() -> Self {
+        Self::start(StartEntry { unix_ns: 0, first: Some(1) })
     }
 
     /// The entry that ends an epoch, and carries the configuration of the next one.

@@ -97,7 +97,7 @@ impl ConfigurationHistory {
     /// Extends the prefix by the committed batch at `index`.
     #[inline]
     pub fn observe(&mut self, index: Index, batch: &Batch) {
-        if self.next.is_some() || batch.is_change() {
+        if self.next.is_some() || batch.is_change() || batch.feature_level() > self.current.level {
             self.observe_change(index, batch);
         }
     }
@@ -106,6 +106,12 @@ impl ConfigurationHistory {
     fn observe_change(&mut self, index: Index, batch: &Batch) {
         if let Some(next) = self.next.take_if(|next| next.first <= index) {
             self.current = next;
+        }
+        if !batch.is_change() {
+            // A start entry raises the level without a new epoch.
+            for epoch in [Some(&mut self.current), self.next.as_mut()].into_iter().flatten() {
+                epoch.level = epoch.level.max(batch.feature_level());
+            }
         }
         if self.next.is_none()
             && let Some(change) = batch.as_change()
@@ -168,7 +174,11 @@ impl ConfigurationHistory {
     pub fn from_parts(genesis: &Configuration, parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
         let genesis = EpochConfiguration::genesis(genesis.clone());
         let mut epochs = parts.into_iter().map(|(first, change)| match change.epoch {
-            Epoch::ZERO => (first == genesis.first && change == genesis.as_change()).then(|| genesis.clone()),
+            Epoch::ZERO => {
+                let is_known_level = (genesis.level..=feature_level::NEWEST_FEATURE_LEVEL).contains(&change.level);
+                let started = EpochConfiguration { level: change.level, ..genesis.clone() };
+                (is_known_level && first == genesis.first && change == started.as_change()).then_some(started)
+            }
             _ => genesis.followed_by(change, first).filter(|_| first > genesis.first),
         });
         let current = epochs.next()??;

@@ -79,6 +79,9 @@ limits! {
     /// Keys that a snapshot visits in one step. Keys created after the snapshot started are skipped, but they count
     /// too, because skipping takes time.
     SnapshotKeysPerStep snapshot_keys_per_step = 1024;
+    /// Bytes of memory for the state, its history, and what snapshots need in addition. Near this limit, a snapshot
+    /// that is being taken writes overwritten values first, and one that is received takes the place of the old state.
+    SnapshotMemoryBytes snapshot_memory_bytes = usize::MAX;
     /// Bytes of the reads that are ready to be executed. The reads of slow clients have their own limit of the same
     /// size. Further reads are rejected.
     ReadyReadBytes ready_read_bytes = 64 << 20;

@@ -20,5 +20,6 @@ mod requests;
 mod restores;
 mod salvage;
 mod scrub;
+mod snapshot_memory;
 mod space;
 mod users;

@@ -40,10 +40,15 @@ fn read(file: &[u8]) -> Result<State, DatabaseError> {
 }
 
 fn write(machine: &mut Machine<Store>) -> Vec<u8> {
+    let snapshot = take_snapshot(machine);
+    convert(machine, &snapshot)
+}
+
+/// Converts a snapshot of `machine` into a database.
+fn convert(machine: &Machine<Store>, snapshot: &[u8]) -> Vec<u8> {
     let head = Head::new(ClusterId(1), NodeId(0), 0, machine.revision(), machine.applied());
     let mut writer = Writer::new(head, iosdb_gateway::Version::default());
-    let pages: Vec<_> =
-        take_snapshot(machine).chunks(500).map(|block| writer.block(block).expect("a valid block")).collect();
+    let pages: Vec<_> = snapshot.chunks(500).map(|block| writer.block(block).expect("a valid block")).collect();
     let (layout, last_pages) = writer.finish().expect("a whole snapshot");
     [layout.first_pages, pages.concat(), last_pages].concat()
 }
@@ -91,6 +96,26 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_of_a_reordered_snapshot_keep_their_provenance() {
+        let mut machine = empty_machine();
+        let store = machine.service_mut();
+        store.load_revision(Revision(9)).unwrap();
+        for (position, key) in [(1, b"a"), (2, b"b")] {
+            let metadata = Metadata { created: Revision(2), modified: Revision(2), ..Metadata::default() };
+            let mut provenance = iosdb_store::Provenance::default();
+            provenance[0] = position;
+            store.load_entry(Pair { key, value: b"value", metadata }, &provenance).unwrap();
+        }
+        // The last two parts are the entries, which have the same length.
+        let mut snapshot = take_snapshot(&mut machine);
+        let mut value_ends = (0..=snapshot.len()).filter(|end| snapshot[..*end].ends_with(b"value"));
+        let part_bytes = snapshot.len() - value_ends.next().unwrap();
+        let entries_start = snapshot.len() - 2 * part_bytes;
+        snapshot[entries_start..].rotate_left(part_bytes);
+        assert_eq!(read(&convert(&machine, &snapshot)).unwrap().machine.state_hash(), machine.state_hash());
+    }
 
     #[test]
     fn the_corpus_is_valid() {

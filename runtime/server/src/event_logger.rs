@@ -66,6 +66,7 @@ kinds! {
     SnapshotBegun "snapshot_begun",
     SnapshotTaken "snapshot_taken",
     SnapshotLost "snapshot_lost",
+    StateDropped "state_dropped",
     BatchUnreadable "batch_unreadable",
     Corrupted "damaged",
     Restored "restored",
@@ -233,6 +234,11 @@ fn log(event: &NodeEvent, is_voter: bool) {
         NodeEvent::SnapshotLost { index } => {
             tracing::warn!(%index, "the disk lost a snapshot; it is replaced from memory or by another member");
         }
+        NodeEvent::StateDropped { index } => tracing::info!(
+            %index,
+            "loading a peer's snapshot in place of the old data, because both do not fit into memory; \
+             this member serves no reads until it has finished"
+        ),
         NodeEvent::Restored { index, .. } => tracing::info!(%index, "opened with the state of a snapshot"),
         NodeEvent::Receiving { from, index, number } => tracing::info!(%from, %index, number, "receiving a snapshot"),
         NodeEvent::Installed { index, .. } => tracing::info!(%index, "installed a peer's snapshot"),

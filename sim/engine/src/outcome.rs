@@ -251,6 +251,8 @@ counters! {
     SnapshotsResumed: Protocol = "snapshots_resumed",
     /// Snapshot transfers that were abandoned.
     SnapshotTransfersAbandoned: Protocol = "snapshots_given_up",
+    /// States that were dropped from memory, to make room for a peer's snapshot.
+    StatesDropped: Protocol = "states_dropped",
     /// Snapshots installed from a peer.
     Installs: Protocol = "installs",
     /// Changes of the configuration that were committed. Each counts once for the whole cluster.

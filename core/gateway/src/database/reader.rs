@@ -93,7 +93,7 @@ impl<F: Read + Seek> Database<F> {
         &mut self,
         machine: Machine<Store>,
         head: Head,
-        keys: BTreeMap<Bytes, KeyValue>,
+        mut keys: BTreeMap<Bytes, KeyValue>,
     ) -> Result<State, DatabaseError> {
         let mut restorer = Restorer::begin_foreign(machine);
         self.0.scan(IOS_PARTS, &mut |_, parts| restorer.feed(parts).map_err(|_| INVALID_RECORD))?;
@@ -102,7 +102,13 @@ impl<F: Read + Seek> Database<F> {
         if head.revision != machine.revision() {
             machine.service_mut().load_revision(head.revision).ok_or(INVALID_RECORD)?;
         }
-        let mut rows = keys.into_values();
+        // The provenances are in the order of the file's rows, which is not always the order of the keys.
+        let mut rows = Vec::with_capacity(keys.len());
+        self.0.scan(KEYS, &mut |_, value| {
+            rows.extend(keys.remove(&decode::<KeyValue>(value)?.key));
+            Ok(())
+        })?;
+        let mut rows = rows.into_iter();
         self.0.scan(IOS_KEYS, &mut |_, provenances| {
             let mut provenances = provenances.as_chunks().0.iter();
             provenances.try_for_each(|provenance| {

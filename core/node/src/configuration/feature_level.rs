@@ -5,8 +5,9 @@
 //! [change](crate::configuration::Change) that carries a new level raises the cluster's level permanently. The leader
 //! proposes it only if every member known to the leader supports that level. Until then each member can be downgraded.
 //!
-//! The entry that starts a [restored](crate::node::backup) cluster is the one exception, because no operator can raise
-//! the level before it. The leader uses the newer form of that entry if every member known to the leader supports it.
+//! A new or [restored](crate::node::backup) cluster has no earlier version to return to. So its first leader raises the
+//! level with a [start entry](crate::backup::StartEntry), if every member known to the leader supports that level. This
+//! entry begins no epoch, because it changes neither the members nor the quorums.
 //!
 //! # Why an older binary does no harm
 //! - *On the wire*, an older binary ignores an entry of a higher level, or cannot read it and closes the link. So the
@@ -17,12 +18,15 @@
 //!   binaries refuse to open a marked directory
 //!   ([`Journal::require_feature_level`](crate::journal::Journal::require_feature_level)).
 
-/// The feature level at which a new or restored cluster starts.
+/// The feature level of version 1.0.0-rc.3, and of an empty log.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The feature level that adds the [start entry](crate::backup::StartEntry) with a number.
 pub const SHORT_REVISIONS_FEATURE_LEVEL: u32 = 2;
+/// The feature level that adds [reordered snapshots](crate::service::Costs::reorder_snapshot), and with them the
+/// [larger capacity](crate::Options::upgraded_capacity).
+pub const LARGE_CAPACITY_FEATURE_LEVEL: u32 = 2;
 /// The highest feature level that this binary supports.
-pub const NEWEST_FEATURE_LEVEL: u32 = SHORT_REVISIONS_FEATURE_LEVEL;
+pub const NEWEST_FEATURE_LEVEL: u32 = 2;
 /// A feature level that adds nothing. The simulator gives a node this level in its [`Options`](crate::Options) to
 /// imitate the next release. A real cluster must not use it, because that release will give the number a meaning.
 pub const SYNTHETIC_FEATURE_LEVEL: u32 = NEWEST_FEATURE_LEVEL + 1;

@@ -163,6 +163,11 @@ pub enum NodeEvent {
         /// The last index that the snapshot covers.
         index: Index,
     },
+    /// The node has dropped its state from memory, to make room for a snapshot that it has received.
+    StateDropped {
+        /// The last index that the received snapshot covers.
+        index: Index,
+    },
     /// The node has restored its state from its snapshot at startup.
     Restored {
         /// The last index that the snapshot covers.

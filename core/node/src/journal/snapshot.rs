@@ -531,6 +531,18 @@ impl Journal {
             Output::emit_limit_reached(out, Limit::SnapshotReads);
             return false;
         }
+        self.start_block_read(meta, number, out);
+        true
+    }
+
+    /// Starts to read a block of the snapshot that is being written. All of its blocks must be durable.
+    pub fn read_partial_block(&mut self, number: u64, out: &mut Vec<Output>) {
+        let meta = *self.partial_snapshot().expect("a snapshot is being written");
+        assert!(self.pending_blocks() == 0 && number < meta.blocks(), "only a durable block is read");
+        self.start_block_read(meta, number, out);
+    }
+
+    fn start_block_read(&mut self, meta: SnapshotMeta, number: u64, out: &mut Vec<Output>) {
         let op = self.next_op();
         let offset = offset_of(&meta, number);
         let length = (FRAME_HEADER_BYTES + meta.bytes_of(number)) as u64;
@@ -539,7 +551,6 @@ impl Journal {
             action: DiskAction::Read { file: file_of(&meta), offset, length, from_device: false },
         });
         self.snapshots.reads.push((op, meta, number));
-        true
     }
 
     /// Takes the next finished block read: the snapshot, the block's number, and the result.

@@ -1,8 +1,13 @@
 //! An in-memory snapshot, for a backup from a member that cannot write a snapshot file, because its disk is full or
 //! blocked, or because it has no disk.
 //!
-//! The node encodes one block in each loop iteration and keeps the blocks in memory. They use the part of the memory
-//! budget that is reserved for a second copy of the state. Clients copy them like the blocks of a snapshot on disk.
+//! The node encodes one block in each loop iteration and keeps the blocks in memory. Clients copy them like the blocks
+//! of a snapshot on disk.
+//!
+//! If the blocks do not fit into [the memory for snapshots](super::snapshot_memory), this first pass only computes the
+//! snapshot's length and checksum. A second pass then encodes each block when the client requests it. That yields the
+//! same bytes only if no batch was executed between the starts of both passes, which is the normal case for a member
+//! that cannot write. Otherwise the backup is rejected, because a client must never hold up the log.
 //!
 //! # Why it is safe
 //! The state comes from applied entries, which are chosen. No peer sees this snapshot and it replaces no log, so it may
@@ -13,48 +18,71 @@ use crate::{
     ids::Index,
     interface::Output,
     journal::{SnapshotMeta, checksum},
-    message::DurableSnapshot,
+    message::{DurableSnapshot, Rejection},
     service::{Service, snapshot::Snapshotter},
     time::Time,
 };
-use alloc::vec::Vec;
+use alloc::{string::ToString, vec::Vec};
 use bytes::Bytes;
+
+const NO_MEMORY: &str = "this member cannot write a snapshot to its disk, and has too little memory to copy its data \
+    while the data changes. Take the backup from another member, or free space on this member's disk";
 
 #[derive(Clone, Debug)]
 pub(super) struct MemorySnapshot {
     /// Describes the blocks that are encoded so far.
     offer: DurableSnapshot,
-    blocks: Vec<Bytes>,
+    /// All blocks that are encoded so far, or `None` if they do not fit into memory.
+    blocks: Option<Vec<Bytes>>,
+    /// When a client last used the snapshot.
+    used_at: Time,
+    /// Whether the last block that a client has requested is the snapshot's last block.
+    is_copied: bool,
     stage: MemorySnapshotStage,
 }
 
 #[derive(Clone, Debug)]
 enum MemorySnapshotStage {
     Encoding(Snapshotter),
-    Ready { used_at: Time, is_copied: bool },
+    /// All blocks are in memory.
+    Ready,
+    SecondPass {
+        snapshotter: Snapshotter,
+        /// The block that was encoded last, with its number. It is kept in case the client repeats its request.
+        latest: Option<(u64, Bytes)>,
+    },
+    /// The snapshot was abandoned for lack of memory, and the client has not been told yet.
+    OutOfMemory,
     Freeing,
 }
 
 impl MemorySnapshot {
+    /// Whether this snapshot occupies the state's one snapshot in progress.
     pub(super) fn is_encoding(&self) -> bool {
-        matches!(self.stage, MemorySnapshotStage::Encoding(_))
+        matches!(self.stage, MemorySnapshotStage::Encoding(_) | MemorySnapshotStage::SecondPass { .. })
     }
 
-    /// The snapshot to offer to clients. `None` while it is still being encoded or freed.
-    pub(super) fn offer(&self) -> Option<DurableSnapshot> {
-        matches!(self.stage, MemorySnapshotStage::Ready { .. }).then_some(self.offer)
+    /// Whether [`Node::advance_memory_snapshot`] has a block to encode or to free.
+    pub(super) fn has_work(&self) -> bool {
+        matches!(self.stage, MemorySnapshotStage::Encoding(_) | MemorySnapshotStage::Freeing)
+    }
+
+    /// The snapshot to offer to clients. `None` while its metadata is incomplete, or if it is abandoned.
+    fn offer(&self) -> Option<DurableSnapshot> {
+        matches!(self.stage, MemorySnapshotStage::Ready | MemorySnapshotStage::SecondPass { .. }).then_some(self.offer)
     }
 
     pub(super) fn encoded_bytes(&self) -> u64 {
         self.offer.meta.length
     }
 
-    pub(super) fn block(&mut self, now: Time, meta: &SnapshotMeta, number: u64) -> Option<Bytes> {
-        self.offer().filter(|offer| offer.meta == *meta && number < meta.blocks())?;
-        self.stage = MemorySnapshotStage::Ready { used_at: now, is_copied: number + 1 == meta.blocks() };
-        Some(self.blocks[number as usize].clone())
+    /// The bytes of the blocks that are in memory.
+    pub(super) fn held_bytes(&self) -> u64 {
+        let blocks = self.blocks.as_ref().map_or(0, Vec::len) as u64;
+        self.encoded_bytes().min(blocks * u64::from(self.offer.meta.block))
     }
 
+    /// The caller must also end the state's snapshot if this one [is encoding](MemorySnapshot::is_encoding).
     pub(super) fn free(&mut self) {
         self.stage = MemorySnapshotStage::Freeing;
     }
@@ -73,22 +101,25 @@ impl<S: Service> Node<S> {
 
     /// Begins a snapshot of the current state. If an older snapshot exists, frees that one instead, once it is no
     /// longer in use. The client repeats its request.
-    pub(super) fn request_memory_snapshot(&mut self, out: &mut Vec<Output>) {
-        if let Some(older) = &mut self.memory_snapshot {
-            if let MemorySnapshotStage::Ready { used_at, is_copied } = older.stage
-                && (is_copied || self.now.since(used_at) >= self.config.options.election_timeout.times(2))
-            {
-                older.free();
+    pub(super) fn request_memory_snapshot(&mut self, out: &mut Vec<Output>) -> Result<(), Rejection> {
+        if let Some(older) = &self.memory_snapshot {
+            if matches!(older.stage, MemorySnapshotStage::OutOfMemory) {
+                self.memory_snapshot = None;
+                return Err(Rejection::Invalid(NO_MEMORY.to_string()));
             }
-            return;
+            let is_unused = self.now.since(older.used_at) >= self.config.options.election_timeout.times(2);
+            if older.offer().is_some() && (older.is_copied || is_unused) {
+                self.end_memory_snapshot(MemorySnapshotStage::Freeing);
+            }
+            return Ok(());
         }
         // Only a blocked disk needs this. On a full disk, a snapshot in progress soon fails and is abandoned anyway.
         if self.journal.is_blocked() && !self.journal.is_finalizing_snapshot() {
             self.abandon_snapshot(out);
             self.journal.abandon_snapshot(out);
         }
-        if self.snapshotter.is_some() || self.restorer.is_some() || self.restored.is_some() {
-            return;
+        if self.snapshotter.is_some() || self.incoming.is_some() || self.restored.is_some() {
+            return Ok(());
         }
         self.check_state_hash();
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
@@ -98,35 +129,108 @@ impl<S: Service> Node<S> {
         let block = self.config.options.snapshot_block;
         let meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };
         let offer = DurableSnapshot { meta, revision: self.machine.revision() };
+        let stage = MemorySnapshotStage::Encoding(snapshotter);
         self.memory_snapshot =
-            Some(MemorySnapshot { offer, blocks: Vec::new(), stage: MemorySnapshotStage::Encoding(snapshotter) });
+            Some(MemorySnapshot { offer, blocks: Some(Vec::new()), used_at: self.now, is_copied: false, stage });
+        Ok(())
     }
 
-    /// Encodes or frees one block.
+    /// Ends the encoding, if it is in progress, and continues with `stage`.
+    fn end_memory_snapshot(&mut self, stage: MemorySnapshotStage) {
+        let Some(snapshot) = &mut self.memory_snapshot else { return };
+        if snapshot.is_encoding() {
+            self.machine.snapshot_end();
+        }
+        snapshot.stage = stage;
+    }
+
+    /// A block for a client. `None` if the client has to start again.
+    pub(super) fn memory_snapshot_block(&mut self, meta: &SnapshotMeta, number: u64) -> Option<Bytes> {
+        let snapshot = self.memory_snapshot.as_mut()?;
+        snapshot.offer().filter(|offer| offer.meta == *meta && number < meta.blocks())?;
+        let block = match &mut snapshot.stage {
+            MemorySnapshotStage::SecondPass { latest: Some((encoded, block)), .. } if *encoded == number => {
+                block.clone()
+            }
+            MemorySnapshotStage::SecondPass { snapshotter, latest } => {
+                if number == 0 && self.applied == meta.index {
+                    *snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
+                } else if number != latest.as_ref().map_or(0, |(encoded, _)| encoded + 1) {
+                    self.end_memory_snapshot(MemorySnapshotStage::Freeing);
+                    return None;
+                }
+                let mut block = None;
+                while block.is_none() && !snapshotter.is_finished() {
+                    block = snapshotter.block(&mut self.machine, meta.block as usize, Bytes::copy_from_slice);
+                }
+                latest.insert((number, block?)).1.clone()
+            }
+            _ => snapshot.blocks.as_ref()?[number as usize].clone(),
+        };
+        snapshot.used_at = self.now;
+        snapshot.is_copied = number + 1 == meta.blocks();
+        Some(block)
+    }
+
+    /// Encodes or frees one block, and abandons a snapshot that is unused or needs too much memory.
     pub(super) fn advance_memory_snapshot(&mut self) {
-        let Some(MemorySnapshot { offer: DurableSnapshot { meta, .. }, blocks, stage }) = &mut self.memory_snapshot
+        if self.memory_snapshot.is_none() {
+            return;
+        }
+        let free_bytes = self.free_snapshot_memory().checked_sub(self.machine.service().snapshot_overhead());
+        let can_write_again = !self.journal.is_storage_unavailable();
+        let Some(snapshot) = &mut self.memory_snapshot else { return };
+        let is_too_large = Some(snapshot.held_bytes()) > free_bytes;
+        let is_idle = self.now.since(snapshot.used_at) >= self.config.options.durations.idle_snapshot;
+        match snapshot.stage {
+            MemorySnapshotStage::Encoding(_) | MemorySnapshotStage::SecondPass { .. } if free_bytes.is_none() => {
+                snapshot.blocks = None;
+                self.end_memory_snapshot(MemorySnapshotStage::OutOfMemory);
+            }
+            MemorySnapshotStage::Encoding(_) => {
+                snapshot.blocks.take_if(|_| is_too_large);
+                self.encode_memory_block();
+            }
+            // The second pass keeps the node from taking a snapshot on disk, which a client must not be able to do.
+            MemorySnapshotStage::SecondPass { .. } if can_write_again => {
+                self.end_memory_snapshot(MemorySnapshotStage::Freeing);
+            }
+            MemorySnapshotStage::Freeing => {
+                if snapshot.blocks.as_mut().and_then(Vec::pop).is_none() {
+                    self.memory_snapshot = None;
+                }
+            }
+            _ if is_idle || is_too_large => self.end_memory_snapshot(MemorySnapshotStage::Freeing),
+            _ => {}
+        }
+    }
+
+    /// Encodes the next block of the first pass.
+    fn encode_memory_block(&mut self) {
+        let Some(MemorySnapshot { offer: DurableSnapshot { meta, .. }, blocks, used_at, stage, .. }) =
+            &mut self.memory_snapshot
         else {
             return;
         };
-        match stage {
-            MemorySnapshotStage::Encoding(snapshotter) => {
-                if let Some(block) = snapshotter.block(&mut self.machine, meta.block as usize, Bytes::copy_from_slice) {
-                    meta.length += block.len() as u64;
-                    meta.checksum = checksum(meta.checksum, &block);
-                    blocks.push(block);
-                }
-                if snapshotter.is_finished() {
-                    *stage = MemorySnapshotStage::Ready { used_at: self.now, is_copied: false };
-                }
+        let MemorySnapshotStage::Encoding(snapshotter) = stage else { return };
+        *used_at = self.now;
+        snapshotter.block(&mut self.machine, meta.block as usize, |block| {
+            meta.length += block.len() as u64;
+            meta.checksum = checksum(meta.checksum, block);
+            if let Some(blocks) = blocks {
+                blocks.push(Bytes::copy_from_slice(block));
             }
-            MemorySnapshotStage::Ready { used_at, .. }
-                if self.now.since(*used_at) >= self.config.options.durations.idle_snapshot =>
-            {
-                *stage = MemorySnapshotStage::Freeing
-            }
-            MemorySnapshotStage::Ready { .. } => {}
-            MemorySnapshotStage::Freeing if blocks.is_empty() => self.memory_snapshot = None,
-            MemorySnapshotStage::Freeing => drop(blocks.pop()),
+        });
+        if !snapshotter.is_finished() {
+            return;
         }
+        *stage = if blocks.is_some() {
+            MemorySnapshotStage::Ready
+        } else if self.applied == meta.index {
+            let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
+            MemorySnapshotStage::SecondPass { snapshotter, latest: None }
+        } else {
+            MemorySnapshotStage::OutOfMemory
+        };
     }
 }

@@ -31,6 +31,7 @@ pub(crate) mod replay;
 mod requests;
 mod revision_floor;
 mod scrubber;
+pub(crate) mod snapshot_memory;
 mod snapshots;
 mod watches;
 
@@ -55,7 +56,7 @@ use crate::{
     replica::{Replica, election::failures::is_disk_stalled, step_context::StepContext},
     service::{
         CommandResult, Machine, Service, hash_words,
-        snapshot::{Restorer, Snapshotter},
+        snapshot::Snapshotter,
         work::{Debts, Work},
     },
     time::{Nanos, Time, unix_time::UnixTime},
@@ -74,6 +75,7 @@ use ready_reads::ReadyReads;
 use replay::{StateReplay, execute_batch};
 use requests::reply;
 use scrubber::Scrubber;
+use snapshot_memory::Incoming;
 use snapshots::BlockRequest;
 pub use watches::WatchStatus;
 use watches::Watches;
@@ -175,8 +177,10 @@ pub struct Node<S> {
     /// While a shutdown waits for its [snapshot](last_snapshot): when that snapshot last made progress.
     shutdown_snapshot_progress_at: Option<Time>,
     memory_snapshot: Option<MemorySnapshot>,
+    /// Whether the snapshot that is being taken may be [reordered](snapshot_memory).
+    may_reorder_snapshot: bool,
     /// The state that is being restored from a peer's snapshot.
-    restorer: Option<Restorer<S>>,
+    incoming: Option<Incoming<S>>,
     /// The restored state once it is complete, while its snapshot is being finalized (made durable).
     restored: Option<(Machine<S>, ConfigurationHistory)>,
     /// The revision of the latest durable snapshot.
@@ -303,7 +307,8 @@ impl<S: Service> Node<S> {
             snapshotter: None,
             shutdown_snapshot_progress_at: None,
             memory_snapshot: None,
-            restorer: None,
+            may_reorder_snapshot: false,
+            incoming: None,
             restored: None,
             durable_snapshot_revision: revision,
             started_snapshot_revision: revision,
@@ -441,7 +446,8 @@ impl<S: Service> Node<S> {
             || self.machine.service().has_garbage()
             || self.serves_reads() && !self.ready_reads.is_empty()
             || participates && self.watches.wants_iteration()
-            || participates && (self.wants_to_execute() || self.replica.wants_iteration(self.now, expiries))
+            || participates && self.wants_to_execute() && !self.is_waiting_for_snapshot_memory()
+            || participates && self.replica.wants_iteration(self.now, expiries)
         {
             return Some((self.now, Timer::EndOfIteration));
         }
@@ -585,6 +591,11 @@ impl<S: Service> Node<S> {
     /// The open watches of this node's clients.
     pub fn watches(&self) -> impl Iterator<Item = WatchStatus<'_>> {
         self.watches.statuses(self.machine.revision())
+    }
+
+    /// The approximate memory use of all watches, in bytes.
+    pub fn watch_bytes(&self) -> usize {
+        self.watches.bytes()
     }
 
     /// The caller that has opened a watch.
@@ -736,9 +747,12 @@ impl<S: Service> Node<S> {
         let has_batches = matches!(message, PeerMessage::Accept { .. } | PeerMessage::Entries { .. });
         if self.is_forbidden_change(&message) {
             out.push(Output::Event(NodeEvent::Ignored(Ignored::Unsolicited)));
-        } else if has_batches && self.is_iteration_long() && self.has_execution_backlog() {
-            // Dropping the message is safe, because any message may be lost. Each loop iteration shortens the backlog,
-            // and the batches are sent again.
+        } else if has_batches
+            && (self.is_iteration_long() || self.is_waiting_for_snapshot_memory())
+            && self.has_execution_backlog()
+        {
+            // Dropping the message is safe, because any message may be lost. Each loop iteration shortens the backlog
+            // or advances the snapshot, and the batches are sent again.
             Output::emit_limit_reached(out, Limit::LogMemoryBytes);
         } else if let PeerMessage::Clock(reading) = &message
             && self.participates()
@@ -796,6 +810,8 @@ impl<S: Service> Node<S> {
             Phase::Stopping if self.quarantine.is_some() => return self.stop_in_quarantine(out),
             _ => {}
         }
+        let is_running = self.participates();
+        self.with_context(out, |replica, context| replica.upgrade_capacity(context, is_running));
         if self.phase == Phase::Opening && self.journal.is_ready() {
             self.phase = Phase::Running;
             self.with_context(out, Replica::start);
@@ -864,10 +880,9 @@ impl<S: Service> Node<S> {
         self.journal.wants_flush() || self.replica.wants_iteration(self.now, &self.machine.expiries())
     }
 
-    /// Whether committed batches wait for execution. False if the state up to the log's base index was lost.
+    /// Whether committed batches wait for execution. False if the state was lost.
     fn wants_to_execute(&self) -> bool {
-        let log = self.replica.member.log();
-        (log.base()..log.commit_index()).contains(&self.applied)
+        self.applied < self.replica.member.log().commit_index() && !self.replica.member.paxos().has_lost_state()
     }
 
     /// Whether more than [`INLINE_APPLY_MAX`] committed commands wait for execution.
@@ -909,6 +924,7 @@ impl<S: Service> Node<S> {
     fn execute_and_open_window(&mut self, out: &mut Vec<Output>) {
         loop {
             self.execute(out);
+            self.replica.is_execution_blocked = self.is_waiting_for_snapshot_memory() && self.has_execution_backlog();
             self.replica.set_version(self.machine.service().version());
             self.replica.set_state_bytes(self.machine.service().size());
             if !self.replica.wants_to_open_window() || self.wants_to_execute() {
@@ -916,6 +932,14 @@ impl<S: Service> Node<S> {
             }
             if let Origin::Waiting { highest } = self.origin() {
                 return self.replica.schedule_start_batch(highest, self.clocks.unix_ns);
+            }
+            // Every cluster whose members have a capacity logs the capacities before its first request.
+            let is_new_cluster = self.origin() == Origin::Empty && self.machine.capacities().is_empty();
+            if is_new_cluster
+                && self.config.options.upgraded_capacity.is_some()
+                && self.replica.schedule_first_level_raise()
+            {
+                return;
             }
             let log_time = self.machine.log_time();
             self.replica.adopt_capacities(self.machine.capacities().clone());
@@ -925,13 +949,15 @@ impl<S: Service> Node<S> {
 
     /// Executes committed batches in order, and sends the results to clients of this node.
     fn execute(&mut self, out: &mut Vec<Output>) {
-        if self.applied < self.replica.member.log().base() {
-            // The state up to the log's base index was lost with its snapshot.
+        if self.replica.member.paxos().has_lost_state() {
             return;
         }
         while self.applied < self.replica.member.log().commit_index() {
             if self.pauses_execution() {
                 return Output::emit_limit_reached(out, Limit::WorkPerStep);
+            }
+            if self.is_waiting_for_snapshot_memory() {
+                return;
             }
             let index = self.applied.next();
             if !self.check_before_execution(index) {

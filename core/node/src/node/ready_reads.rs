@@ -15,7 +15,10 @@ use crate::{
     options::Options,
     replica::reads::Read,
 };
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::{
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
 use bytes::Bytes;
 
 /// Reads that are ready to be served.
@@ -147,6 +150,20 @@ impl ReadyReads {
             self.slow_clients.values().flat_map(|slow| &slow.reads).map(|read| (read.tenant(), memory_bytes(read)));
         audit::compare("bytes of deferred reads", &self.deferred_bytes, &deferred.collect())?;
         self.queue.audit(memory_bytes)
+    }
+
+    /// Removes all reads, including the deferred ones.
+    pub fn take_all(&mut self) -> Vec<Read> {
+        let mut reads: Vec<Read> = core::iter::from_fn(|| self.queue.pop_front()).collect();
+        for slow in self.slow_clients.values_mut() {
+            reads.extend(core::mem::take(slow).reads);
+        }
+        // A client whose send buffer has drained was slow only because of its deferred reads.
+        for connection in self.drained_clients.drain(..) {
+            self.slow_clients.remove(&connection);
+        }
+        self.deferred_bytes = Shares::default();
+        reads
     }
 
     /// Drops the read requests of a closed connection.

@@ -487,6 +487,14 @@ impl<S: Service> Node<S> {
         }
     }
 
+    /// Rejects all reads that wait to be served, because the state is about to be dropped.
+    pub(super) fn reject_ready_reads(&mut self, out: &mut Vec<Output>) {
+        for read in self.ready_reads.take_all() {
+            let response = ClientResponse::Rejected { request: read.key(), rejection: Rejection::NotReady };
+            out.push(Output::Reply { connection: read.connection, response });
+        }
+    }
+
     /// Serves reads until their work reaches the limit `work_per_step`. Also serves one read of a slow client, that is,
     /// a client whose send buffer was full. So other clients cannot starve the slow ones.
     pub(super) fn respond_to_reads(&mut self, out: &mut Vec<Output>) {

@@ -1,8 +1,8 @@
 //! The node's part in snapshots: it encodes its own state, and restores a state received from a peer.
 //!
 //! A snapshot is taken in small steps: while the disk waits for blocks, the next one is encoded from a bounded
-//! part of the state. A received snapshot is restored alongside the current state. Once the snapshot is durable, the
-//! restored state replaces the current one all at once.
+//! part of the state. A received snapshot is restored alongside the current state, [if both fit into
+//! memory](super::snapshot_memory). Once the snapshot is durable, the restored state is installed all at once.
 //!
 //! After its last block, a snapshot is *finalized*: the journal stores the metadata that identifies the snapshot
 //! and shows that it is complete.
@@ -11,8 +11,14 @@
 //! loop does little more than send it. A member that cannot write keeps the snapshot
 //! [in memory](super::memory_snapshot).
 
-use super::{Node, Phase, memory_snapshot::MemorySnapshot, requests::RequestOutcome};
+use super::{
+    Node, Phase,
+    memory_snapshot::MemorySnapshot,
+    requests::RequestOutcome,
+    snapshot_memory::{Incoming, bytes_of},
+};
 use crate::{
+    configuration::feature_level::LARGE_CAPACITY_FEATURE_LEVEL,
     ids::{ConnectionId, Index},
     interface::{FileId, NodeEvent, Output},
     journal::{BlockRead, SnapshotMeta},
@@ -49,7 +55,7 @@ impl<S: Service> Node<S> {
             || self.snapshotter.is_some()
                 && self.journal.wants_block()
                 && (is_running || self.shutdown_snapshot_progress_at.is_some())
-            || self.memory_snapshot.as_ref().is_some_and(|snapshot| snapshot.offer().is_none())
+            || self.memory_snapshot.as_ref().is_some_and(MemorySnapshot::has_work)
     }
 
     /// Requests a snapshot after the service has compacted much of its history. Without a new snapshot, a restart would
@@ -95,6 +101,7 @@ impl<S: Service> Node<S> {
         }
         self.replica.catch_up.begin_snapshot(&self.replica.member);
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
+        self.may_reorder_snapshot = self.history.feature_level() >= LARGE_CAPACITY_FEATURE_LEVEL;
         self.started_snapshot_revision = self.machine.revision();
         self.peak_history_bytes = self.machine.service().history_size();
         let hashes = (
@@ -110,16 +117,14 @@ impl<S: Service> Node<S> {
     /// size for this member.
     pub(super) fn is_too_small_for_state(&self) -> bool {
         let options = &self.config.options;
-        let received = self.restorer.as_ref().map(Restorer::service);
-        let bytes = |service: &S| service.size() + service.history_size();
-        let own_bytes = bytes(self.machine.service());
-        let received_bytes = received.map_or(0, bytes);
+        let received = self.incoming.as_ref().and_then(Incoming::service);
+        let largest_bytes = received.map_or(0, bytes_of).max(bytes_of(self.machine.service()));
         // A voter that was down may have missed the entry that excluded it from the cluster's capacity.
         let receives_too_much = || {
-            options.capacity.zip(received).is_some_and(|(capacity, service)| capacity.is_too_small_for(service.size()))
+            let capacity = options.upgraded_capacity.or(options.capacity);
+            capacity.zip(received).is_some_and(|(capacity, service)| capacity.is_too_small_for(service.size()))
         };
-        (own_bytes + received_bytes > options.memory_bytes_max
-            || own_bytes.max(received_bytes) > options.snapshot_bytes_max)
+        largest_bytes > options.memory_bytes_max.min(options.snapshot_bytes_max)
             && (!self.votes() || self.machine.capacities().leaves_out(self.id()) || receives_too_much())
     }
 
@@ -132,7 +137,7 @@ impl<S: Service> Node<S> {
     /// Abandons the snapshot that was being taken or received, because the disk has not stored it.
     pub(super) fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         self.cancel_snapshot();
-        self.restorer = None;
+        self.incoming = None;
         self.with_context(out, |replica, context| replica.catch_up.abort_snapshot_transfer(context));
     }
 
@@ -146,7 +151,7 @@ impl<S: Service> Node<S> {
             replica.catch_up.continue_receiving_snapshot(context, &replica.member)
         });
         if !self.replica.catch_up.has_snapshot_transfer() {
-            self.restorer = None;
+            self.incoming = None;
         }
         if let Some(index) = self.journal.advance_repairs(self.now, self.applied) {
             self.replica.catch_up.request_snapshot(index);
@@ -158,6 +163,7 @@ impl<S: Service> Node<S> {
 
     /// Encodes the next block of the snapshot that is being taken, or finalizes the snapshot after its last block.
     pub(super) fn write_next_block(&mut self, out: &mut Vec<Output>) {
+        self.reorder_snapshot_if_memory_is_short(out);
         let Some(snapshotter) = &mut self.snapshotter else { return };
         if !self.journal.wants_block() {
             return;
@@ -185,17 +191,15 @@ impl<S: Service> Node<S> {
         while let Some(event) = self.replica.catch_up.take_snapshot_event() {
             match event {
                 SnapshotEvent::Begin => self.begin_restore(),
-                SnapshotEvent::Block(data) => {
-                    is_valid &= self.restorer.as_mut().is_some_and(|restorer| restorer.feed(&data).is_ok());
-                }
+                SnapshotEvent::Block(data) => is_valid &= self.restore_received_block(out, &data),
             }
         }
         let received = self.with_context(out, |replica, context| replica.catch_up.received_snapshot(context));
         if let Some(meta) = received.filter(|_| is_valid) {
-            is_valid = self.finish_restore(&meta);
+            is_valid = self.journal.partial_snapshot() == Some(&meta) && self.continue_restore(out, &meta);
         }
         if !is_valid {
-            self.restorer = None;
+            self.incoming = None;
             self.with_context(out, |replica, context| replica.catch_up.abort_snapshot_transfer(context));
         }
     }
@@ -207,14 +211,13 @@ impl<S: Service> Node<S> {
         self.cancel_snapshot();
         self.memory_snapshot.iter_mut().for_each(MemorySnapshot::free);
         self.restored = None;
-        self.restorer = Some(Restorer::begin(&self.machine, &self.config.configuration));
+        self.incoming = Some(Incoming::Restoring(Restorer::begin(&self.machine, &self.config.configuration)));
     }
 
     /// Returns whether the blocks make up the state that `meta` describes.
     #[inline(never)]
-    fn finish_restore(&mut self, meta: &SnapshotMeta) -> bool {
-        let is_complete = self.journal.partial_snapshot() == Some(meta);
-        let restorer = self.restorer.take().filter(|_| is_complete);
+    pub(super) fn finish_restore(&mut self, meta: &SnapshotMeta) -> bool {
+        let restorer = self.incoming.take().and_then(Incoming::into_restorer);
         let restored = restorer.and_then(|restorer| restorer.finish(meta.index, meta.state_hash).ok());
         self.restored = restored.filter(|(_, history)| history.feature_level() <= self.config.options.level);
         if let Some((machine, history)) = &self.restored {
@@ -265,9 +268,7 @@ impl<S: Service> Node<S> {
 
     /// Handles a request for a block. The reply is sent once the block has been read from disk.
     pub(super) fn request_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> RequestOutcome {
-        if let Some(payload) =
-            self.memory_snapshot.as_mut().and_then(|snapshot| snapshot.block(self.now, &block.meta, block.number))
-        {
+        if let Some(payload) = self.memory_snapshot_block(&block.meta, block.number) {
             return Ok(Some(ClientResponse::SnapshotBlock { tag: block.tag, payload }));
         }
         if self.durable_snapshot().is_none_or(|snapshot| snapshot.meta != block.meta)
@@ -304,7 +305,7 @@ impl<S: Service> Node<S> {
         }
         // Request the snapshot only once `index_min` is applied. An earlier snapshot would not cover that index.
         if index_min <= self.applied && self.journal.is_storage_unavailable() {
-            self.request_memory_snapshot(out);
+            self.request_memory_snapshot(out)?;
         } else if index_min <= self.applied {
             self.replica.catch_up.request_snapshot(index_min);
         }
@@ -324,7 +325,11 @@ impl<S: Service> Node<S> {
     /// Passes each block that was read from disk to the client or peer that waits for it.
     fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
         while let Some((meta, number, read)) = self.journal.take_block_read() {
-            if read == BlockRead::Corrupted {
+            if self.is_loading_block(&meta, number) {
+                self.load_block(out, number, read);
+                continue;
+            }
+            if read == BlockRead::Corrupted && self.journal.snapshot() == Some(&meta) {
                 self.journal.repair(self.now, FileId::Snapshot(meta.index.0), out);
                 out.push(Output::Event(NodeEvent::SnapshotLost { index: meta.index }));
             }

@@ -18,13 +18,15 @@ impl Options {
         // records.
         let share = (bytes / 32).max(32 << 10) / 4096 * 4096;
         let lower = |limit: u32, to: u64| u64::from(limit).min(to) as u32;
-        let capacity = self.capacity.get_or_insert(Capacity::UNLIMITED);
-        capacity.service_bytes = capacity.service_bytes.min(8 * share);
-        // The quota is four fifths of the capacity. The rest is for concurrent writes that each pass the quota check,
-        // for leases, and for some history.
-        capacity.quota_bytes = capacity.quota_bytes.min(8 * share / 5 * 4);
-        capacity.sessions = lower(capacity.sessions, (share >> 12).max(256));
-        capacity.reply_bytes = lower(capacity.reply_bytes, (share / 4).max(1 << 20));
+        let capacities = [Some(self.capacity.get_or_insert(Capacity::UNLIMITED)), self.upgraded_capacity.as_mut()];
+        for capacity in capacities.into_iter().flatten() {
+            capacity.service_bytes = capacity.service_bytes.min(8 * share);
+            // The quota is four fifths of the capacity. The rest is for concurrent writes that each pass the quota
+            // check, for leases, and for some history.
+            capacity.quota_bytes = capacity.quota_bytes.min(8 * share / 5 * 4);
+            capacity.sessions = lower(capacity.sessions, (share >> 12).max(256));
+            capacity.reply_bytes = lower(capacity.reply_bytes, (share / 4).max(1 << 20));
+        }
         // A member for which the cluster does not limit its data may use a part of the reserve (the last row of the
         // table) before it stops.
         self.snapshot_bytes_max = 10 * share;

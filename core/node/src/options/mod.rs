@@ -107,12 +107,17 @@ pub struct Options {
     pub durations: Durations,
     /// How much replicated state fits into this member. `None` puts no limit on the cluster.
     pub capacity: Option<Capacity>,
+    /// The capacity from [feature level 2](crate::configuration::feature_level) on. It may be too large for a second
+    /// copy of the state, which version 1.0.0-rc.3 needs. If it is set, a new cluster starts at that level.
+    pub upgraded_capacity: Option<Capacity>,
     /// The cluster does not limit its data to the capacity of a learner, nor to that of a voter that is [left
-    /// out](Capacity::is_left_out). So such a member stops once its copies of the state and the history take more than
-    /// this many bytes of memory.
+    /// out](Capacity::is_left_out). So such a member stops once its state and history take more than this many
+    /// bytes of memory.
     pub memory_bytes_max: u64,
-    /// Such a member also stops once a single copy takes more than this many bytes, because its disk has to hold two
-    /// snapshots.
+    /// The bytes of memory for log entries beyond the usual limits, while this member or a peer catches up.
+    pub catch_up_bytes: u64,
+    /// A member whose data the cluster does not limit also stops once its state and history take more than this many
+    /// bytes, because its disk has to hold two snapshots.
     pub snapshot_bytes_max: u64,
     /// The addresses of the members, this one included. Addresses that a configuration change specifies take
     /// precedence over these. The node does not use addresses itself: it only reports them to others.
@@ -243,7 +248,9 @@ impl Default for Options {
             limits: Limits::DEFAULT,
             durations: Durations::default(),
             capacity: None,
+            upgraded_capacity: None,
             memory_bytes_max: u64::MAX,
+            catch_up_bytes: u64::MAX,
             snapshot_bytes_max: u64::MAX,
             addresses: BTreeMap::new(),
             has_syncs: true,

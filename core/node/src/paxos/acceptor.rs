@@ -220,7 +220,7 @@ impl<R: RoleState> Paxos<R> {
         self.loss.is_some()
     }
 
-    /// Whether the snapshot is corrupted, so that this member needs one from a peer.
+    /// Whether this member has no state of the service, and needs a snapshot from a peer.
     pub fn has_lost_state(&self) -> bool {
         self.has_lost_state
     }

@@ -11,7 +11,7 @@
 //! The commit index is the highest index up to which all entries are committed. A commit need not be durable, because
 //! the acceptances of the quorum are: a member that forgets a commit learns it again.
 
-use super::{Chosen, Diverged, FetchedBatch, LeaderCommit, Paxos, Proposal, Recorder, RoleState};
+use super::{Chosen, Diverged, FetchedBatch, LeaderCommit, Paxos, Proposal, Proposer, Recorder, RoleState};
 use crate::{
     batch::Batch,
     history::ConfigurationHistory,
@@ -194,6 +194,20 @@ impl<R: RoleState> Paxos<R> {
     }
 
     // ---- Snapshots.
+
+    /// Records that the service's state has left the memory, to make room for the snapshot of `index`. The log and the
+    /// promises are unchanged, so the member keeps voting. It must be a follower, and cannot campaign without a state.
+    pub fn drop_state(&mut self, index: Index) {
+        assert!(matches!(self.role(), Proposer::Follower), "a leader or a candidate needs its state");
+        self.has_lost_state = true;
+        self.dropped_state_for = index;
+    }
+
+    /// The lowest index of a snapshot that can replace a lost state. It has to cover the evicted batches. After a state
+    /// was dropped, it must also be newer than the member's own snapshot, which is still on disk.
+    pub fn lowest_replacing_index(&self) -> Index {
+        self.log.last_evicted().max(self.dropped_state_for)
+    }
 
     /// Installs a peer's snapshot, which is already durable on this member, with the configurations up to its index.
     /// Entries above the snapshot are kept. A snapshot does not show its batches, so a leader cannot tell whether it

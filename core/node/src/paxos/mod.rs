@@ -126,8 +126,10 @@ pub struct Paxos<R: RoleState> {
     /// The accepted and the committed batches, and the commit index.
     log: Log,
     loss: Option<LostRecords>,
-    /// Whether the snapshot is corrupted, so that the state up to the base of the log is lost.
+    /// Whether the service's state is lost: the snapshot is corrupted, or the state was dropped to free its memory.
     has_lost_state: bool,
+    /// If the state was dropped, the index of the snapshot that was to replace it. Otherwise zero.
+    dropped_state_for: Index,
     proposer: Proposer<R>,
     learner: Learner,
 }
@@ -176,6 +178,7 @@ impl<R: RoleState> Paxos<R> {
             log,
             loss: None,
             has_lost_state: recovered.snapshot.is_none() && recovered.base > Index::ZERO,
+            dropped_state_for: Index::ZERO,
             proposer: Proposer::Follower,
             learner: Learner::new(recovered.commit_index, epoch.first),
         };

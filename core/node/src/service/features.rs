@@ -183,6 +183,16 @@ pub trait Costs {
         0
     }
 
+    /// Bytes of memory that are no longer part of the state or its history: old values that the snapshot in progress
+    /// has yet to write, and [garbage](Costs::has_garbage), which may turn out to hold more of them.
+    fn snapshot_overhead(&self) -> u64 {
+        0
+    }
+
+    /// Tells the snapshot in progress to write its [overhead](Costs::snapshot_overhead) first from now on, because
+    /// memory is short. [`Service::restore`] must accept the resulting order of parts.
+    fn reorder_snapshot(&mut self) {}
+
     /// Resource usage and quotas, for metrics and `ios doctor`.
     fn usage(&self) -> Usage {
         Usage { state: Utilization { used: self.size(), limit: 0 }, ..Usage::default() }

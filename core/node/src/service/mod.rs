@@ -206,7 +206,8 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
     fn snapshot_begin(&mut self);
 
     /// Appends the next part of the snapshot to `part`: a unit for [`Service::restore`], such as one key with its
-    /// value. Parts depend only on the state when the snapshot started. A call takes time in proportion to the
+    /// value. Parts depend only on the state when the snapshot started, and so does their order, unless the node
+    /// has [allowed](Costs::reorder_snapshot) another one. A call takes time in proportion to the
     /// length of its part. [`Captured::Skipped`] appends nothing, and more parts may follow. [`Captured::End`]
     /// appends nothing and ends the snapshot.
     fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured;
@@ -218,6 +219,15 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
     fn blank(&self) -> Self
     where
         Self: Sized;
+
+    /// A service that holds no data, but [authorizes](Permissions::authorize) callers as this one does. A member has
+    /// such a service while it loads a snapshot in place of its state. It executes no request and serves no read.
+    fn without_data(&self) -> Self
+    where
+        Self: Sized,
+    {
+        self.blank()
+    }
 
     /// Restores one part of a snapshot. The service started as [`Service::blank`], and receives the parts in order.
     /// Returns false if the part is invalid: it comes from a disk or a peer and may contain anything.

@@ -108,8 +108,7 @@ impl StartEntry {
     /// The entry for a backup whose highest revision or id is `highest`. `is_number_supported` says whether all members
     /// can read an entry that has a number.
     pub fn new(highest: u64, unix_ns: u64, is_number_supported: bool) -> Self {
-        let has_number = is_number_supported && RevisionClock::for_data(highest) == RevisionClock::Short;
-        Self { unix_ns, first: has_number.then(|| first_restored_number(highest, unix_ns)) }
+        Self { unix_ns, first: is_number_supported.then(|| first_restored_number(highest, unix_ns)) }
     }
 
     /// The number at which revisions and ids start. It is above `highest`, whatever the entry holds.

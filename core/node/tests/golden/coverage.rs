@@ -31,6 +31,8 @@ names!(EVENTS, NodeEvent {
     Corrupted,
     // The tests in `core/node/tests/capacities/` count this one.
     CapacitiesBatch,
+    // The tests in `core/node/tests/snapshot_memory/` count this one.
+    StateDropped,
     // `scenarios/roles/` has the handovers.
     HandingOver,
     // A quarantine after a copied disk needs the simulator's machines, so the simulator checks it.

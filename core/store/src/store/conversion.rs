@@ -62,7 +62,7 @@ impl Store {
         self.leases.is_valid_next_id(lease).then(|| self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl }))
     }
 
-    /// Entries must come in the order of their keys, after the revision and their leases.
+    /// Entries must come after the revision and their leases.
     pub fn load_entry(&mut self, Pair { key, value, metadata }: Pair<'_>, provenance: &Provenance) -> Option<()> {
         if metadata.created.max(metadata.modified) > self.revision || metadata.version > SNAPSHOT_COUNTER_MAX {
             return None;

@@ -103,6 +103,10 @@ impl DeletionTree {
         })
     }
 
+    pub fn has_deletion_since(&self, oldest: Position) -> bool {
+        self.items.iter().any(|(_, position)| *position >= oldest)
+    }
+
     fn count_up_to(&self, key: &Key) -> usize {
         self.items.partition_point(|(other, _)| other <= key)
     }

@@ -80,7 +80,11 @@ impl Store {
     }
 
     pub(super) fn free_compacted(&mut self, bytes: u64) {
-        self.history.free(self.compacted_bytes_max(), bytes);
+        self.history.free(self.compacted_bytes_max(), bytes, |change| {
+            if let Some(snapshot_progress) = &mut self.snapshot_progress {
+                snapshot_progress.entries.change_freed(change);
+            }
+        });
         self.timestamps.authors.free_retired(self.history.oldest_in_memory());
     }
 
@@ -247,9 +251,6 @@ impl Store {
         }
         // The rest does the same as `Store::replace`, without another search for the key.
         let key = stored_key.clone();
-        if let Some(snapshot_progress) = &mut self.snapshot_progress {
-            snapshot_progress.entries.save_original(&key, || Some(entry.clone()));
-        }
         let lease = if let PutLease::To(lease) = lease { lease } else { entry.metadata.lease };
         let metadata = Metadata { modified, version: entry.metadata.version + 1, lease, ..entry.metadata };
         let before = mem::replace(entry, Entry::new(key_hash, value, metadata, change, timestamp));

@@ -10,6 +10,7 @@ mod conversion;
 mod cost;
 mod deletions;
 mod entries;
+mod entry_capture;
 mod events;
 mod execute;
 mod history;
@@ -156,7 +157,7 @@ pub struct Store {
 /// The value of a key, with its metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Entry {
-    /// Shared, so that neither a snapshot in progress nor a put that keeps the value has to copy it.
+    /// Shared, so that a put that keeps the value does not have to copy it.
     value: Arc<[u8]>,
     metadata: Metadata,
     /// The history position of the change that wrote this entry.
@@ -281,9 +282,6 @@ impl Store {
 
     /// Adds an entry for a key that must be absent.
     fn create(&mut self, key: Key, key_hash: u64, entry: Entry) {
-        if let Some(snapshot_progress) = &mut self.snapshot_progress {
-            snapshot_progress.entries.save_original(&key, || None);
-        }
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
         self.users.quotas.update_usage(key.as_slice(), entry.weight(&key), 0);
@@ -299,9 +297,6 @@ impl Store {
             self.create(key.clone(), key_hash, entry);
             return None;
         };
-        if let Some(snapshot_progress) = &mut self.snapshot_progress {
-            snapshot_progress.entries.save_original(key, || Some(found.clone()));
-        }
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(key);
         self.users.quotas.update_usage(key.as_slice(), entry.weight(key), 0);
@@ -315,9 +310,6 @@ impl Store {
     /// Removes a key. Returns its entry.
     fn remove(&mut self, key: &Key) -> Option<Entry> {
         let entry = self.entries.remove(key)?;
-        if let Some(snapshot_progress) = &mut self.snapshot_progress {
-            snapshot_progress.entries.save_original(key, || Some(entry.clone()));
-        }
         self.subtract_entry(key, &entry, LeaseId::NONE);
         Some(entry)
     }
@@ -395,6 +387,10 @@ impl Service for Store {
     fn blank(&self) -> Self {
         let Self { history_bytes, activity, .. } = *self;
         Self { history_bytes, activity, ..Self::with_work_limits(self.limits, self.work_limits) }
+    }
+
+    fn without_data(&self) -> Self {
+        Self { users: self.users.without_usage(), ..self.blank() }
     }
 
     fn restore(&mut self, part: &[u8]) -> bool {
@@ -540,6 +536,19 @@ impl Costs for Store {
 
     fn history_size(&self) -> u64 {
         self.history.bytes()
+    }
+
+    #[inline]
+    fn snapshot_overhead(&self) -> u64 {
+        let saved_entries = self.snapshot_progress.as_ref().map_or(0, |progress| progress.entries.saved_bytes());
+        let garbage = self.history.compacted_bytes().saturating_sub(self.compacted_bytes_max());
+        saved_entries + self.history.bytes_saved_for_snapshot() + garbage
+    }
+
+    fn reorder_snapshot(&mut self) {
+        if let Some(snapshot_progress) = &mut self.snapshot_progress {
+            snapshot_progress.writes_saved_first = true;
+        }
     }
 
     fn usage(&self) -> Usage {

@@ -58,10 +58,15 @@ impl Store {
                 // Verify the entry first, because computing a new hash would hide any corruption.
                 self.verify_entry(key.as_slice(), entry, usize::MAX);
                 let Entry { value, metadata, change, timestamp, .. } = entry.clone();
-                self.replace(
-                    &key,
-                    Entry::new(xxh3_64(key.as_slice()), value, Metadata { lease, ..metadata }, change, timestamp),
-                );
+                let metadata = Metadata { lease, ..metadata };
+                let renumbered = Entry::new(xxh3_64(key.as_slice()), value, metadata, change, timestamp);
+                let replaced = self.replace(&key, renumbered).expect("an attached key exists");
+                // This change bypasses the history, so a snapshot in progress would not find the old entry there. The
+                // new entry keeps its revision, so only a saved entry hides it: the snapshot must stay in key order.
+                if let Some(snapshot_progress) = &mut self.snapshot_progress {
+                    snapshot_progress.entries.save(key, replaced);
+                    snapshot_progress.must_stay_ordered = true;
+                }
             }
         }
     }

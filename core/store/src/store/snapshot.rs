@@ -12,11 +12,15 @@
 //! Each line describes a kind of part. The numbers after the name are the part's tag bytes, in hexadecimal. Fields in
 //! brackets are optional. A `time` is a timestamp: the time and the author of a change.
 //!
+//! At feature level 2, a member that is short of memory [reorders](iosdb_core::service::Costs::reorder_snapshot) the
+//! last two kinds of parts: entries then come in any order, and the oldest changes may come between them.
+//!
 //! The next lease id is 0 unless the cluster was restored. In an entry, `change` is the history position of the change
 //! that wrote it. Numbers have 64 bits, keys are length-prefixed, and a value takes the rest of its part.
 
 use super::{
     Entry, Store,
+    entry_capture::EntryCapture,
     history::{Change, History, Position},
     key::Key,
     leases::{Expiry, TTL_MAX},
@@ -28,11 +32,10 @@ use crate::{
     codec::{Codec, Cursor, push_bytes, push_words},
 };
 use alloc::vec::Vec;
-use core::ops::Bound;
 use iosdb_core::{
     LeaseId, Nanos, Revision, Time,
     message::Alarm,
-    service::{Capture, Captured, SNAPSHOT_COUNTER_MAX},
+    service::{Captured, SNAPSHOT_COUNTER_MAX},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -58,7 +61,11 @@ pub(crate) fn is_change(part: &[u8]) -> bool {
 pub(super) struct SnapshotProgress {
     /// The first part, until it is written to the snapshot.
     head: Option<Vec<u8>>,
-    pub entries: Capture<Key, Entry>,
+    pub entries: EntryCapture,
+    /// Whether the entries and changes that only this snapshot keeps in memory are written before all others.
+    pub writes_saved_first: bool,
+    /// Overrides `writes_saved_first`.
+    pub must_stay_ordered: bool,
     /// The sum of the hashes of the entries that have yet to be written.
     unwritten_sum: u64,
     stage: SnapshotStage,
@@ -83,10 +90,12 @@ impl Store {
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
         push_words(&mut head, [self.leases.id_counter]);
         self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
-        let entries = Capture::begin();
+        let entries = EntryCapture::begin(self.revision, self.history.end());
         self.snapshot_progress = Some(SnapshotProgress {
             head: Some(head),
             entries,
+            writes_saved_first: false,
+            must_stay_ordered: false,
             unwritten_sum: self.hash_sum,
             stage: SnapshotStage::Leases,
         });
@@ -113,23 +122,28 @@ impl Store {
                 (self.leases.snapshot_next(take), SnapshotStage::Entries)
             }
             SnapshotStage::Entries => {
-                let first = |from: Bound<&Key>| self.entries.range(from).next();
-                let take = |key: &Key, entry: &Entry| {
+                let is_reordered = snapshot_progress.writes_saved_first && !snapshot_progress.must_stay_ordered;
+                if is_reordered && self.history.bytes_saved_for_snapshot() > 0 {
+                    return self.next_change(part);
+                }
+                let mut take = |key: &Key, entry: &Entry| {
                     self.checks.record_result(entry.is_intact(key.as_slice()));
                     snapshot_progress.unwritten_sum = snapshot_progress.unwritten_sum.wrapping_sub(entry.hash);
                     part.push(ENTRY);
                     push_bytes(part, key.as_slice());
                     encode_entry(part, entry);
                 };
-                (snapshot_progress.entries.step(first, take), SnapshotStage::Changes)
+                if is_reordered && let Some((key, entry)) = snapshot_progress.entries.take_saved() {
+                    take(&key, &entry);
+                    return Captured::Returned;
+                }
+                (snapshot_progress.entries.step(&self.entries, &self.history, take), SnapshotStage::Changes)
             }
             SnapshotStage::Changes => {
-                let captured = self.history.snapshot_next(|change| {
-                    self.checks.record_result(change.has_intact_entry());
-                    encode_change(part, change);
-                });
+                let unwritten_sum = snapshot_progress.unwritten_sum;
+                let captured = self.next_change(part);
                 if captured == Captured::End {
-                    let sums_match = snapshot_progress.unwritten_sum == 0
+                    let sums_match = unwritten_sum == 0
                         && self.summed_collections().all(|collection| collection.unwritten_sum() == 0);
                     self.checks.record_result(sums_match);
                     self.end_snapshot();
@@ -142,6 +156,13 @@ impl Store {
         }
         snapshot_progress.stage = next;
         Captured::Skipped
+    }
+
+    fn next_change(&mut self, part: &mut Vec<u8>) -> Captured {
+        self.history.snapshot_next(|change| {
+            self.checks.record_result(change.has_intact_entry());
+            encode_change(part, change);
+        })
     }
 
     pub(super) fn end_snapshot(&mut self) {
@@ -211,8 +232,13 @@ impl Store {
 
     pub(super) fn restore_entry(&mut self, key: Key, key_hash: u64, entry: Entry) -> Option<()> {
         let lease = entry.metadata.lease;
-        let is_next = self.entries.last_key().is_none_or(|last| *last < key);
-        if !is_next || lease != LeaseId::NONE && !self.leases.exists(lease) {
+        // Entries usually come in the order of their keys, which saves the search.
+        let is_last = self.entries.last_key().is_none_or(|last| *last < key);
+        let is_repeated = !is_last && self.entries.get(key.as_slice()).is_some();
+        if is_repeated
+            || entry.metadata.modified > self.revision
+            || lease != LeaseId::NONE && !self.leases.exists(lease)
+        {
             return None;
         }
         self.timestamps.authors.adjust_references(entry.timestamp.author(), 1, Revision(0));

@@ -302,6 +302,9 @@ impl Narrator {
                 format!("{node} enters epoch {epoch}, which decides index {first} and later ones.")
             }
             NodeEvent::Quarantined(reason) => format!("{node} is in quarantine: {reason}."),
+            NodeEvent::StateDropped { index } => {
+                format!("{node} drops its state from memory, to load a snapshot up to index {index}.")
+            }
             NodeEvent::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
             NodeEvent::BatchUnreadable { index } => format!("{node} cannot read its batch at index {index}."),
             NodeEvent::Corrupted { file } => format!("{node} finds its {file} damaged, and replaces it."),

@@ -256,13 +256,20 @@ fn power_loss_mid_write(rng: &mut Sampler, scenario: &Scenario) -> Line {
 /// A power loss while a snapshot replaces part of the log. The replacement takes several disk operations.
 fn power_loss_mid_snapshot(rng: &mut Sampler, scenario: &Scenario) -> Line {
     use EventKind::{BeginsSnapshot, Installs, ReceivesSnapshot, TakesSnapshot};
+    let event = *rng.pick(&[BeginsSnapshot, BeginsSnapshot, TakesSnapshot, ReceivesSnapshot, Installs]);
+    let nth = rng.log_uniform(1, 15) as u32;
+    power_loss_at(rng, scenario, event, nth)
+}
+
+/// A power loss within a few disk operations after the `nth` event of this kind, at the member that reports it.
+pub(super) fn power_loss_at(rng: &mut Sampler, scenario: &Scenario, event: EventKind, nth: u32) -> Line {
     let trigger = Trigger {
         selector: NodeSelector::Any,
-        event: *rng.pick(&[BeginsSnapshot, BeginsSnapshot, TakesSnapshot, ReceivesSnapshot, Installs]),
+        event,
         index: None,
         view: None,
         peer: None,
-        nth: rng.log_uniform(1, 15) as u32,
+        nth,
         before: false,
         delay: Nanos(rng.log_uniform_nanos(1_000, scenario.disk.latency.1.0 * 8)),
     };

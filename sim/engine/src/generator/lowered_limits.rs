@@ -6,8 +6,8 @@ use super::{combinations::add, rare, sampler::Sampler};
 use crate::{
     coverage::lowered::{Cost, GATEWAY_PREFIX, LOWERED},
     scenario::{
-        Action, ClientId, Cluster, Command, Delivery, Endpoint, GatewayLimits, Order, Override, Percent, Scenario,
-        Target,
+        Action, ClientId, Cluster, Command, Delivery, Endpoint, EventKind, GatewayLimits, Order, Override, Percent,
+        Scenario, Target,
         faults::{CloseClient, CrashClient, Inspect, Isolate, Partition, PartitionGroups, Pause, PauseClient},
         fields::Record,
     },
@@ -141,6 +141,33 @@ fn add_faults_that_reach_limits(rng: &mut Sampler, scenario: &mut Scenario) {
         let command = Command::parse("get k0").expect("the command is valid");
         (0..3).for_each(|_| add(scenario, at, Action::Client { client: 0, command: command.clone(), expect: None }));
         add(scenario, at + 1_000, PauseClient { client: ClientId(0), fault_duration: Some(Nanos::millis(50)).into() });
+    }
+}
+
+/// Leaves members too little memory for a second copy of their state, and lets a minority fall behind, so that it has
+/// to catch up by snapshot. Some members then lose power while they have no state.
+///
+/// A snapshot that is being taken needs memory of its own only for values that are compacted meanwhile, so the history
+/// is often short. Only feature level 2 can reorder such a snapshot.
+pub(super) fn make_snapshots_short_of_memory(rng: &mut Sampler, scenario: &mut Scenario) {
+    let cluster = &mut scenario.cluster;
+    cluster.options.limits.snapshot_memory_bytes = rng.log_uniform(256, 8192) as usize;
+    if !rng.one_in(4) {
+        cluster.capacities = true;
+        cluster.upgraded_capacities = true;
+    }
+    if rng.coin() {
+        cluster.history_bytes = cluster.history_bytes.min(rng.log_uniform(200, 2000));
+    }
+    if rare::has_long_timeouts(scenario) {
+        return;
+    }
+    if has_fast_links(scenario) && scenario.cluster.initial_members().len() >= 3 {
+        add_lagging_minority(rng, scenario);
+    }
+    if rng.coin() {
+        let power_loss = super::faults::power_loss_at(rng, scenario, EventKind::DropsState, 1);
+        scenario.plan.push(power_loss);
     }
 }
 

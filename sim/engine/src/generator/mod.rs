@@ -176,6 +176,10 @@ fn swarm_or_overload(registry: &Registry, rng: &mut Sampler, seed: u64, needs_lo
     } else if !is_overloaded && limits_rng.one_in(3) {
         lowered_limits::lower_limits(limits_rng, &mut scenario);
     }
+    let memory_rng = &mut Sampler::substream(seed, Substream::SnapshotMemory);
+    if !has_load && !has_default_settings(seed) && memory_rng.one_in(5) {
+        lowered_limits::make_snapshots_short_of_memory(memory_rng, &mut scenario);
+    }
     if has_load && !is_overloaded {
         add_burst(&mut substream, &mut scenario);
     }
@@ -290,6 +294,7 @@ fn swarm_scenario(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario
     cluster.upgrades = upgrade_rng.one_in(8);
     cluster.wall_clocks = !upgrade_rng.one_in(4);
     cluster.capacities = upgrade_rng.coin();
+    cluster.upgraded_capacities = cluster.capacities && upgrade_rng.coin();
     if rng.coin() {
         cluster.client_backoff = SLOW_BACKOFF;
     }

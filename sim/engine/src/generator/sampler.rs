@@ -86,6 +86,8 @@ pub(crate) enum Substream {
     Lifecycle,
     /// Whether members have roles, and how those change.
     Roles = 104,
+    /// Whether members have too little memory for a second copy of their state.
+    SnapshotMemory = 140,
 }
 
 /// Samples integers from one random sequence.

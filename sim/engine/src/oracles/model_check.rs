@@ -310,7 +310,7 @@ impl ModelCheck {
     ) -> Result<(), Mismatch> {
         let epochs = event.ghost.epochs();
         let history_bytes = epochs.range_at_index(index).spec.history_bytes;
-        let has_log_time = digest != Batch::noop().digest() && !epochs.is_change(digest);
+        let has_log_time = epochs.has_timestamp(digest);
         let origin = event.cluster.node(id).map(|node| node.origin());
         let timestamp = timed_batch.and_then(Batch::timestamp);
         let callers: Vec<_> =

@@ -5,7 +5,7 @@
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Batch, Digest, Index, Input, Nanos, NodeEvent, NodeId, NodeSet, Output, Time, Timestamp, UnixTime, View,
+    Digest, Index, Input, Nanos, NodeEvent, NodeId, NodeSet, Output, Time, Timestamp, UnixTime, View,
     message::PeerMessage,
 };
 use std::collections::BTreeMap;
@@ -116,7 +116,7 @@ impl ClockCheck {
 
     fn check_batch(&mut self, event: &Event<'_>, digest: Digest, timestamp: Option<Timestamp>) -> Verdict {
         let previous = self.previous.take();
-        let has_time = digest != Batch::noop().digest() && !event.ghost.epochs().is_change(digest);
+        let has_time = event.ghost.epochs().has_timestamp(digest);
         let Some(&proposal) = self.proposals.get(&digest).filter(|_| has_time) else { return Ok(()) };
         let (time, has_clock_stepped) = timestamp
             .map_or((UnixTime::UNKNOWN, false), |timestamp| (timestamp.wall_clock_time, timestamp.has_clock_stepped));

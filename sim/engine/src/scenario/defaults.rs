@@ -28,6 +28,8 @@ impl Default for Cluster {
             upgrades: false,
             wall_clocks: true,
             capacities: true,
+            // With this setting, the first entry of a new cluster is a start entry, which shifts all indexes by one.
+            upgraded_capacities: false,
             is_varied: false,
             options: Options { journal, ..Options::default() },
             store_limits: WorkLimits::DEFAULT,
@@ -93,6 +95,7 @@ impl Cluster {
             options: Options { journal, ..Options::default() },
             wall_clocks: true,
             capacities: true,
+            upgraded_capacities: true,
             ..self.clone()
         }
     }

@@ -234,6 +234,8 @@ pub enum EventKind {
     BeginsSnapshot,
     TakesSnapshot,
     ReceivesSnapshot,
+    /// `drops-state`: the state has left the memory, and a peer's snapshot is loaded from the disk.
+    DropsState,
     /// `installs`: a peer's snapshot has replaced the state.
     Installs,
     /// `enters`: a member votes in a new epoch from now on.
@@ -242,7 +244,7 @@ pub enum EventKind {
 
 impl EventKind {
     /// Names of the events that take no message kind as an argument.
-    pub const NAMES: [(EventKind, &'static str); 27] = [
+    pub const NAMES: [(EventKind, &'static str); 28] = [
         (EventKind::Outputs, "outputs"),
         (EventKind::Writes, "writes"),
         (EventKind::Syncs, "syncs"),
@@ -268,6 +270,7 @@ impl EventKind {
         (EventKind::BeginsSnapshot, "begins-snapshot"),
         (EventKind::TakesSnapshot, "takes-snapshot"),
         (EventKind::ReceivesSnapshot, "receives-snapshot"),
+        (EventKind::DropsState, "drops-state"),
         (EventKind::Installs, "installs"),
         (EventKind::Enters, "enters"),
     ];
@@ -305,6 +308,7 @@ impl EventKind {
             EventKind::ReceivesSnapshot => 116,
             EventKind::Installs => 117,
             EventKind::Enters => 118,
+            EventKind::DropsState => 119,
         }
     }
 
@@ -337,6 +341,7 @@ impl EventKind {
             NodeEvent::SnapshotBegun { index } => (EventKind::BeginsSnapshot, None, Some(*index)),
             NodeEvent::SnapshotTaken { index, .. } => (EventKind::TakesSnapshot, None, Some(*index)),
             NodeEvent::Receiving { index, .. } => (EventKind::ReceivesSnapshot, None, Some(*index)),
+            NodeEvent::StateDropped { index } => (EventKind::DropsState, None, Some(*index)),
             NodeEvent::Installed { index, .. } => (EventKind::Installs, None, Some(*index)),
             NodeEvent::Verified { .. }
             | NodeEvent::Quarantined(_)

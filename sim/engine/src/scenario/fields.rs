@@ -255,6 +255,7 @@ record! { Cluster {
     "upgrades" => upgrades;
     "wall_clocks" => wall_clocks;
     "capacities" => capacities;
+    "upgraded_capacities" => upgraded_capacities;
     "varied" => is_varied, "Whether each start of a member mixes these options with the shipped ones.";
     "client_retry" => client_retry, "When a client tries another member.";
     "client_backoff" => client_backoff;
@@ -298,6 +299,7 @@ record! { Cluster {
     "urgent_bytes" => options.limits.urgent_bytes;
     "snapshot_reads" => options.limits.snapshot_reads;
     "snapshot_keys_per_step" => options.limits.snapshot_keys_per_step;
+    "snapshot_memory_bytes" => options.limits.snapshot_memory_bytes;
     "ready_read_bytes" => options.limits.ready_read_bytes;
     "slow_client_bytes" => options.limits.slow_client_bytes;
     "work_per_step" => options.limits.work_per_step;

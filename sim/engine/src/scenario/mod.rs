@@ -196,6 +196,8 @@ pub struct Cluster {
     pub wall_clocks: bool,
     /// Whether members announce their capacity for state. Each start of a member picks a new random capacity.
     pub capacities: bool,
+    /// Whether members have a larger capacity from feature level 2 on. A new cluster then starts at that level.
+    pub upgraded_capacities: bool,
     /// Whether members differ in their local settings (`world/local_options.rs`).
     pub is_varied: bool,
     /// The local settings of every member, unless they are varied.

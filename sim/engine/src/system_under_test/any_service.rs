@@ -130,6 +130,13 @@ impl Service for AnyService {
         }
     }
 
+    fn without_data(&self) -> Self {
+        match self {
+            AnyService::Store(store) => AnyService::Store(store.without_data()),
+            AnyService::Other(_) => self.blank(),
+        }
+    }
+
     fn restore(&mut self, part: &[u8]) -> bool {
         delegate!(self, service => service.restore(part))
     }
@@ -228,6 +235,14 @@ impl Costs for AnyService {
 
     fn check_quota(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
         delegate!(self, service => service.check_quota(caller, request))
+    }
+
+    fn snapshot_overhead(&self) -> u64 {
+        delegate!(self, service => service.snapshot_overhead())
+    }
+
+    fn reorder_snapshot(&mut self) {
+        delegate!(self, service => service.reorder_snapshot());
     }
 
     fn size(&self) -> u64 {

@@ -256,6 +256,9 @@ impl World {
         let is_random = self.scenario.cluster.upgrades;
         let is_healed = self.is_healed(id);
         let capacity = self.scenario.cluster.capacities.then(|| self.generate_capacity(id));
+        let upgraded_capacity = capacity
+            .filter(|_| self.scenario.cluster.upgraded_capacities)
+            .map(|capacity| self.upgraded_capacity(id, capacity));
         let service = self.empty_service();
         let may_be_rejected = self.may_old_binary_be_rejected();
         let old_service = self.system_under_test.as_ref().and_then(|system| Some(system.old.as_ref()?.service.clone()));
@@ -275,6 +278,8 @@ impl World {
             let mut config = config.clone();
             config.options.level = process.max_feature_level;
             config.options.capacity = capacity;
+            config.options.upgraded_capacity =
+                upgraded_capacity.filter(|_| process.max_feature_level > iosdb_core::FIRST_FEATURE_LEVEL);
             config.options.has_syncs = has_syncs;
             config.options.replace_after = process.new_disk.as_mut().map(|new_disk| new_disk.begin_wait(now));
             let service = old_service

@@ -45,6 +45,17 @@ impl World {
         capacity
     }
 
+    /// The capacity of a member from feature level 2 on: twice as much as below that level.
+    pub(super) fn upgraded_capacity(&mut self, id: NodeId, first: Capacity) -> Capacity {
+        let capacity = Capacity {
+            quota_bytes: first.quota_bytes.saturating_mul(2),
+            service_bytes: first.service_bytes.saturating_mul(2),
+            ..first
+        };
+        self.emit(Kind::CapacityAnnounced { id, capacity: &capacity });
+        capacity
+    }
+
     /// Called when a member reports that it has reached a limit. The time bounds of the availability oracle assume the
     /// default limits, and so do the failover statistics. So a lowered limit that causes delays counts as a
     /// disturbance, like a slow link. The disturbance applies to all members, because the limit delays the member's

@@ -40,7 +40,7 @@ impl World {
             limits.log_gap_entries, limits.withheld_effects, limits.disk_backlog_bytes, limits.compact_entries,
             limits.lease_heartbeats, limits.queue_bytes, limits.urgent_bytes, limits.snapshot_reads,
             limits.snapshot_keys_per_step, limits.ready_read_bytes, limits.slow_client_bytes, limits.work_per_step,
-            limits.watch_response_bytes, limits.log_memory_bytes);
+            limits.watch_response_bytes, limits.log_memory_bytes, limits.snapshot_memory_bytes);
         config
     }
 

@@ -90,6 +90,7 @@ pub(super) fn counter_of(node_event: &NodeEvent) -> Option<Counter> {
         NodeEvent::Restored { .. } => Counter::SnapshotsRestored,
         NodeEvent::Receiving { number: 0, .. } => Counter::SnapshotTransfers,
         NodeEvent::Receiving { .. } => Counter::SnapshotsResumed,
+        NodeEvent::StateDropped { .. } => Counter::StatesDropped,
         NodeEvent::Installed { .. } => Counter::Installs,
         NodeEvent::Entered { .. } => Counter::EpochsEntered,
         NodeEvent::TransferAborted { .. } => Counter::SnapshotTransfersAbandoned,

@@ -224,6 +224,10 @@ impl Watches {
         self.watches.is_empty()
     }
 
+    pub fn bytes(&self) -> usize {
+        self.bytes.total()
+    }
+
     pub fn count_of(&self, tenant: Tenant) -> usize {
         self.counts.of(tenant)
     }

@@ -5,6 +5,7 @@ use crate::{
     ids::{Index, NodeSet},
     limits::Limit,
     log::ENTRY_BYTES,
+    options::Options,
     replica::{Replica, member::Member, step_context::StepContext},
     time::Time,
 };
@@ -228,10 +229,12 @@ pub(super) fn capacity_for_gap(context: &StepContext, member: &Member) -> usize 
     usize::try_from(free_bytes).unwrap_or(usize::MAX).max(can_free_space.into())
 }
 
-/// The memory that is reserved for a second copy of the state. It is unused while no snapshot is being taken or
-/// received.
+/// The memory for log entries beyond the usual limits, while this member or a peer catches up. Until the capacity is
+/// upgraded, there is room for a second copy of the state.
 pub(super) fn spare_memory_bytes(member: &Member) -> u64 {
-    member.options.capacity.map_or(u64::MAX, |capacity| capacity.service_bytes)
+    let Options { capacity, upgraded_capacity, catch_up_bytes, .. } = member.options;
+    let service_bytes = capacity.map_or(u64::MAX, |capacity| capacity.service_bytes);
+    if upgraded_capacity.is_some() { service_bytes } else { service_bytes.min(catch_up_bytes) }
 }
 
 /// Whether a transfer still counts as in progress. `requested_at` is the time of its latest request.

@@ -6,8 +6,8 @@
 //!
 //! While a follower waits for older batches or for a snapshot, it cannot execute the batches that it accepts, and so
 //! cannot evict them. It continues to vote, and *spills* those batches: they are kept only in the journal, and are read
-//! back when they can be executed. A restart reads all of them into memory, so they must fit into the memory that is
-//! reserved for a second copy of the state. Beyond that limit, the follower stops accepting new batches, and fetches
+//! back when they can be executed. A restart reads all of them into memory, so they must fit into
+//! [`Options::catch_up_bytes`](crate::Options::catch_up_bytes). Beyond that limit, the follower stops accepting new batches, and fetches
 //! them later.
 //!
 //! # Why it is safe

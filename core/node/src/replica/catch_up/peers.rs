@@ -14,7 +14,11 @@ pub(super) fn fetch_sources(member: &Member) -> NodeSet {
     if may_be_behind || voters.is_empty() {
         return member.links.peers_with_valid_hello();
     }
-    let needed = if member.paxos.has_lost_state() { member.log().last_evicted() } else { member.commit_index().next() };
+    let needed = if member.paxos.has_lost_state() {
+        member.paxos.lowest_replacing_index()
+    } else {
+        member.commit_index().next()
+    };
     let has_needed = |id: &NodeId| member.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
     voters.union(member.links.learner_ids().iter().filter(has_needed).collect())
 }

@@ -15,7 +15,8 @@
 //!
 //! # Why it is safe
 //! An offered snapshot is durable, and its state comes from applied entries, which are chosen. The received blocks go
-//! to a separate file, and build a separate state. The snapshot is installed only when every block is durable, the
+//! to a separate file, and build a separate state, or [one that takes the place of the old
+//! one](crate::node::snapshot_memory) if memory is short. The snapshot is installed only when every block is durable, the
 //! checksum and the state hash equal those offered, and the metadata is durable. Installing is one step, and it keeps
 //! the log entries above the snapshot. A crash before that step leaves a file that is never read; after a later crash,
 //! the node opens with the new snapshot. An older snapshot never replaces a newer state.
@@ -142,6 +143,13 @@ impl CatchUp {
         self.snapshots.receiving.as_ref().is_some_and(|receiving| !receiving.is_stalled)
     }
 
+    /// Whether a member without a state has all blocks of a snapshot. It then needs no peer to get a state again, so it
+    /// does not switch to another snapshot.
+    fn is_loading_snapshot(&self, member: &Member) -> bool {
+        let has_all_blocks = |receiving: &IncomingSnapshot| receiving.next == receiving.meta.blocks();
+        member.paxos.has_lost_state() && self.snapshots.receiving.as_ref().is_some_and(has_all_blocks)
+    }
+
     /// Looks for lost blocks and for a stall, and repeats the request for a snapshot.
     pub(crate) fn retry_snapshot(&mut self, context: &mut StepContext, member: &Member) {
         if let Some(IncomingSnapshot { from, waiting_since, ref requested, .. }) = self.snapshots.receiving {
@@ -162,13 +170,16 @@ impl CatchUp {
             let last = self.snapshots.last_source.or(member.followed_leader);
             self.snapshots.last_source = next_peer_after(fetch_sources(member), last);
             if let Some(peer) = self.snapshots.last_source {
-                context.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
+                context.send_to(peer, PeerMessage::SnapshotAsk { above: member.paxos.lowest_replacing_index() });
             }
         }
     }
 
     /// Samples other peers while the transfer is slow, and switches to one that is much faster.
     pub(crate) fn search_snapshot_source(&mut self, context: &mut StepContext, member: &Member) {
+        if self.is_loading_snapshot(member) {
+            return;
+        }
         let Some(receiving) = self.snapshots.receiving.as_ref().filter(|receiving| !receiving.is_stalled) else {
             return;
         };
@@ -183,7 +194,7 @@ impl CatchUp {
         let Some(IncomingSnapshot { meta, from, next, search, .. }) = &mut self.snapshots.receiving else { return };
         match search.decide(member, context.now, meta, meta.blocks() - *next, fetch_sources(member).without(*from)) {
             SourceDecision::Sample(peer) if member.paxos.has_lost_state() => {
-                context.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
+                context.send_to(peer, PeerMessage::SnapshotAsk { above: member.paxos.lowest_replacing_index() });
             }
             SourceDecision::Sample(peer) => {
                 // A fetch of zero chunks is a request for a snapshot.
@@ -368,6 +379,9 @@ impl Replica {
         if !can_use_snapshot(&self.member, &meta) || !can_begin_snapshot(context) {
             return context.ignore(Ignored::Duplicate);
         }
+        if self.catch_up.is_loading_snapshot(&self.member) {
+            return context.ignore(Ignored::Duplicate);
+        }
         if let Some(receiving) = self.catch_up.snapshots.receiving.as_mut().filter(|receiving| !receiving.is_stalled) {
             if receiving.from != from && receiving.search.record_offer(context.now, from, meta) {
                 return context.send_to(from, PeerMessage::SnapshotAck { meta, next: 0 });
@@ -428,6 +442,15 @@ impl Replica {
         if matches!(self.member.paxos.role(), Role::Candidate(_)) {
             self.election.observe(context, ElectionEvent::CandidacyAdvanced);
         }
+    }
+
+    /// Prepares for the node to drop its state, in order to load the completely received snapshot of `index`.
+    pub(crate) fn drop_state(&mut self, context: &mut StepContext, index: Index) {
+        if !matches!(self.member.paxos.role(), Role::Follower) {
+            self.become_follower(context, StepDown::Overtaken);
+        }
+        self.member.paxos.drop_state(index);
+        context.emit_event(NodeEvent::StateDropped { index });
     }
 
     /// Installs a durable snapshot. The node's state is now that of `meta`, and `history` holds the configurations up
@@ -510,7 +533,7 @@ impl Replica {
 /// Whether a snapshot is newer than this member's state, or can replace its lost state.
 fn can_use_snapshot(member: &Member, meta: &SnapshotMeta) -> bool {
     if member.paxos.has_lost_state() {
-        meta.index >= member.log().last_evicted()
+        meta.index >= member.paxos.lowest_replacing_index()
     } else {
         meta.index > member.commit_index()
     }

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, StartEntry, Timestamp},
     caller::Caller,
-    configuration::feature_level::SHORT_REVISIONS_FEATURE_LEVEL,
+    configuration::feature_level::{LARGE_CAPACITY_FEATURE_LEVEL, SHORT_REVISIONS_FEATURE_LEVEL},
     ids::{ConnectionId, Epoch, Index, Sequence, SessionId},
     interface::NodeEvent,
     message::Rejection,
@@ -157,7 +157,7 @@ impl Replica {
         };
         if !self.member.paxos.has_recovered() {
             (leader.start_batch.is_some() && window_has_capacity(&self.member, leader)).then_some(NextProposal::Start)
-        } else if !window_has_capacity(&self.member, leader) {
+        } else if !window_has_capacity(&self.member, leader) || self.is_execution_blocked {
             None
         } else if leader.pending_capacities.is_some() {
             Some(NextProposal::Capacities)
@@ -266,6 +266,18 @@ impl Replica {
         if let Some(leader) = self.member.paxos.leader_mut() {
             leader.start_batch = Some(Batch::start(entry));
         }
+    }
+
+    /// Schedules a start entry that raises the feature level of a new cluster, unless a member is known to have an older
+    /// version. Returns whether the window has to wait for that entry.
+    pub fn schedule_first_level_raise(&mut self) -> bool {
+        let members = self.member.paxos.configuration().quorums().members();
+        let is_due = self.member.log().history().feature_level() < LARGE_CAPACITY_FEATURE_LEVEL
+            && self.member.member_below_feature_level(members, LARGE_CAPACITY_FEATURE_LEVEL).is_none();
+        if is_due && let Some(leader) = self.member.paxos.leader_mut() {
+            leader.start_batch = Some(Batch::start_of_new_cluster());
+        }
+        is_due
     }
 
     /// Whether the recovered range is committed. In a restored cluster, the start batch must be committed too.

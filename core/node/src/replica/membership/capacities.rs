@@ -5,9 +5,12 @@
 //! call repeats a proposal that was lost with its leader.
 
 use crate::{
-    configuration::capacity::{Capacities, Capacity},
+    configuration::{
+        capacity::{Capacities, Capacity},
+        feature_level::LARGE_CAPACITY_FEATURE_LEVEL,
+    },
     ids::{DataDirectoryId, NodeId, NodeSet},
-    replica::{Replica, leader::Leader, member::Member},
+    replica::{Replica, leader::Leader, member::Member, step_context::StepContext},
 };
 use alloc::{format, string::String};
 
@@ -17,6 +20,27 @@ impl Replica {
         let Some(leader) = self.member.paxos.leader_mut() else { return };
         leader.capacities = capacities;
         self.update_capacities();
+    }
+
+    /// The capacity that this member announces.
+    pub(crate) fn capacity(&self) -> Option<Capacity> {
+        self.member.options.capacity
+    }
+
+    /// Switches to [`Options::upgraded_capacity`](crate::Options::upgraded_capacity) once older versions can no longer
+    /// open this member's data directory. If `is_running`, tells the other members. A member that misses the message
+    /// keeps the smaller capacity in mind, which is safe, until the link is established again.
+    #[inline]
+    pub(crate) fn upgrade_capacity(&mut self, context: &mut StepContext, is_running: bool) {
+        let is_upgraded = context.journal.feature_level() >= LARGE_CAPACITY_FEATURE_LEVEL;
+        let Some(capacity) = self.member.options.upgraded_capacity.take_if(|_| is_upgraded) else { return };
+        self.member.options.capacity = Some(capacity);
+        if is_running {
+            self.peer_evidence.repeat_hello(context, &self.member);
+        }
+        if self.member.paxos.has_recovered() {
+            self.update_capacities();
+        }
     }
 
     /// Schedules a proposal if the members' capacities or binaries differ from those in the log.

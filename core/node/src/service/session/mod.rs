@@ -661,6 +661,11 @@ impl<S: Service> Machine<S> {
         }
     }
 
+    /// The state of a member that has dropped its data: see [`Service::without_data`].
+    pub(crate) fn without_data(&self) -> Self {
+        Self::new(self.service.without_data(), self.sessions.ttl()).with_limits(self.limits)
+    }
+
     /// Converts the state of a backup into the initial state of a new cluster, which then waits for its start entry
     /// (see [`Origin::Waiting`]). All sessions are dropped.
     pub fn prepare_restore(mut self, leases: RestoredLeases) -> Self {

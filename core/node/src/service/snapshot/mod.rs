@@ -13,7 +13,7 @@
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
 //! same bytes, and a transfer started by one of them can be finished by another. Two different
 //! [binaries](crate::BinaryInfo) may encode a state differently. The checksums of their snapshots then differ, so no
-//! transfer mixes them.
+//! transfer mixes them. The same holds for a snapshot that was [reordered](super::Costs::reorder_snapshot).
 //!
 //! A received stream may come from a corrupted disk or a faulty peer. A part is processed only once it is complete, and
 //! the state is used only if its hash is the expected one. Every part contributes to that hash, except for the

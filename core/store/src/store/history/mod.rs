@@ -162,6 +162,8 @@ pub(super) struct History {
     /// The changes at the start of `unwritten` that were compacted and freed after the snapshot began. They are moved
     /// here from their chunks, so that a slow snapshot does not keep later changes from being freed.
     saved_for_snapshot: VecDeque<Change>,
+    /// The sum of the weights of the changes in `saved_for_snapshot`.
+    bytes_saved_for_snapshot: u64,
     /// Changes before this position have been freed.
     freed_until: u64,
     /// All changes from this revision on are in memory. This revision is never above `compacted`.
@@ -213,6 +215,7 @@ impl History {
             unwritten_sum: 0,
             unscrubbed: None,
             saved_for_snapshot: VecDeque::new(),
+            bytes_saved_for_snapshot: 0,
             freed_until: first,
             oldest_in_memory: compacted,
             compacted_bytes: 0,
@@ -246,6 +249,11 @@ impl History {
 
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The approximate memory use of the changes that are compacted, but not freed.
+    pub fn compacted_bytes(&self) -> u64 {
+        self.compacted_bytes
     }
 
     pub fn fingerprint(&self) -> u64 {
@@ -325,6 +333,15 @@ impl History {
         oldest: Position,
     ) -> impl Iterator<Item = (&'h Key, Position)> + use<'h> {
         self.deleted_keys.range(from, oldest)
+    }
+
+    /// The first of the [deleted keys](History::deleted_keys) that is above `after`.
+    pub fn next_deleted_key(&self, after: Option<&Key>, oldest: Position) -> Option<(&Key, Position)> {
+        if !self.deleted_keys.has_deletion_since(oldest) {
+            return None;
+        }
+        let lowest_key = Key::new(b"");
+        self.deleted_keys(after.unwrap_or(&lowest_key), oldest).find(|(key, _)| Some(*key) != after)
     }
 
     /// The revision at which a key was deleted, if the key is still absent and the deletion is retained.
@@ -506,6 +523,8 @@ impl History {
         audit::require(has_snapshot || self.unwritten.is_empty(), "changes are kept for a snapshot that has ended")?;
         let freed = self.freed_until.min(self.unwritten.end).saturating_sub(self.unwritten.start);
         audit::compare("changes saved for a snapshot", self.saved_for_snapshot.len() as u64, freed)?;
+        let saved_bytes = self.saved_for_snapshot.iter().map(Change::weight).sum();
+        audit::compare("bytes saved for a snapshot", self.bytes_saved_for_snapshot, saved_bytes)?;
         let are_blocks_freed = self.blocks.keys().all(|(start, _)| start / CHUNK_SIZE >= self.first_chunk);
         audit::require(are_blocks_freed, "a block of the index has outlived its changes")?;
         audit::compare("bytes of compacted changes", self.compacted_bytes, compacted_bytes)?;
@@ -564,8 +583,9 @@ impl History {
     }
 
     /// Frees the oldest compacted changes until at most `bytes_max` bytes of them remain, or `amount` bytes are freed.
+    /// Each freed change is passed to `on_freed`, unless it is saved for a snapshot that includes the change.
     #[inline]
-    pub fn free(&mut self, bytes_max: u64, amount: u64) {
+    pub fn free(&mut self, bytes_max: u64, amount: u64, mut on_freed: impl FnMut(Change)) {
         let bytes_max = bytes_max.max(self.compacted_bytes.saturating_sub(amount));
         while self.can_free(bytes_max) {
             let chunk = &mut self.chunks[0];
@@ -577,7 +597,10 @@ impl History {
             self.compacted_bytes -= change.weight();
             self.oldest_in_memory = change.revision.next();
             if self.unwritten.contains(&self.freed_until) {
+                self.bytes_saved_for_snapshot += change.weight();
                 self.saved_for_snapshot.push_back(change);
+            } else {
+                on_freed(change);
             }
             self.freed_until += 1;
             if self.freed_until.is_multiple_of(CHUNK_SIZE) {
@@ -593,6 +616,7 @@ impl History {
     pub fn snapshot_begin(&mut self) {
         self.unwritten = self.first..self.end;
         self.saved_for_snapshot = VecDeque::new();
+        self.bytes_saved_for_snapshot = 0;
         self.unwritten_sum = self.fingerprint;
     }
 
@@ -600,15 +624,22 @@ impl History {
     pub fn snapshot_next(&mut self, take: impl FnOnce(&Change)) -> Captured {
         let Some(position) = self.unwritten.next() else { return Captured::End };
         let saved = self.saved_for_snapshot.pop_front();
+        self.bytes_saved_for_snapshot -= saved.as_ref().map_or(0, Change::weight);
         let change = saved.as_ref().or(self.in_memory(Position(position))).expect("a freed change is saved");
         take(change);
         self.unwritten_sum = self.unwritten_sum.wrapping_sub(change.hash(position));
         Captured::Returned
     }
 
+    /// The approximate memory use of the changes that only the snapshot in progress still needs, in bytes.
+    pub fn bytes_saved_for_snapshot(&self) -> u64 {
+        self.bytes_saved_for_snapshot
+    }
+
     pub fn snapshot_end(&mut self) {
         self.unwritten = 0..0;
         self.saved_for_snapshot = VecDeque::new();
+        self.bytes_saved_for_snapshot = 0;
     }
 }
 

@@ -184,14 +184,21 @@ fn start_entry_with_a_number_has_a_fixed_encoding_and_needs_level_2() {
 }
 
 #[test]
-fn data_with_long_revisions_keeps_them_and_stays_readable_by_the_first_release() {
+fn data_with_long_revisions_keeps_them() {
     let mut backup = state(LeaseId(7));
     run(&mut backup, &[Operation::RaiseRevision { revision: Revision(NOON_MICROS - 1000) }]);
     for micros in [NOON_MICROS, NOON_MICROS + 20] {
         assert_eq!(restart_from(&backup, RestoredLeases::Keep, micros).revision(), Revision(micros));
     }
-    assert_eq!(Batch::start(StartEntry::new(NOON_MICROS, NOON_MICROS * 1000, true)).feature_level(), 1);
-    assert_eq!(Batch::start(StartEntry::new(4, NOON_MICROS * 1000, false)).feature_level(), 1);
+}
+
+#[test]
+fn a_start_entry_raises_the_level_only_if_all_members_support_that() {
+    for highest in [4, NOON_MICROS] {
+        let level =
+            |is_supported| Batch::start(StartEntry::new(highest, NOON_MICROS * 1000, is_supported)).feature_level();
+        assert_eq!([false, true].map(level), [1, 2]);
+    }
 }
 
 #[test]

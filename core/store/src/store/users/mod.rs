@@ -107,6 +107,20 @@ impl Users {
         self.tokens.bytes_max = bytes_max;
     }
 
+    /// A copy of everything that decides permissions, for a store that has no keys and no leases.
+    pub fn without_usage(&self) -> Self {
+        let mut users = Self {
+            status: self.status,
+            users: self.users.clone(),
+            roles: self.roles.clone(),
+            tokens: self.tokens.clone(),
+            limits: self.limits.clone(),
+            ..Self::default()
+        };
+        users.set_capturing(false);
+        users
+    }
+
     pub fn forget_tokens(&mut self) {
         self.tokens.clear();
     }

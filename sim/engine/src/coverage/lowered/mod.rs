@@ -99,6 +99,7 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("debt_work", 1..=1024, Cost::Rejections),
     limit("ended_sessions", 1..=2, Cost::Rejections),
     limit("large_snapshot_bytes", 1..=2048, Cost::Nothing),
+    limit("snapshot_memory_bytes", 1..=16_384, Cost::RoundTrips),
 ];
 
 /// The key of a gateway's limit consists of this prefix, followed by the name of the field.

@@ -5,7 +5,7 @@
 use super::{PropertyViolation, quorum::Quorums};
 use crate::oracle::Oracle;
 use iosdb_core::{Batch, Change, Configuration, ConfigurationSpec, DataDirectoryId, Digest, Epoch, Index, Lease};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 /// Epoch 0, and every later epoch that a chosen change begins, even if no member has entered that epoch yet.
 #[derive(Clone, Debug)]
@@ -57,6 +57,13 @@ impl Epochs {
     /// Whether this batch is a change of the configuration. Such a batch carries no log time.
     pub fn is_change(&self, digest: Digest) -> bool {
         self.requested.contains_key(&digest)
+    }
+
+    /// Whether this batch has a timestamp. No-ops, changes and the start entry of a new cluster have none.
+    pub fn has_timestamp(&self, digest: Digest) -> bool {
+        static UNTIMED: LazyLock<[Digest; 2]> =
+            LazyLock::new(|| [Batch::noop().digest(), Batch::start_of_new_cluster().digest()]);
+        !UNTIMED.contains(&digest) && !self.is_change(digest)
     }
 
     /// If this batch is a change: the epoch that the change would begin.

@@ -52,6 +52,11 @@ impl Ghost {
         Ok(())
     }
 
+    /// Records that `node` has no state until it has installed a snapshot of at least `index`.
+    pub(super) fn on_state_dropped(&mut self, node: NodeId, index: Index) {
+        self.losses.lost_snapshots.insert(node, index);
+    }
+
     /// Checks that a member with an incomplete log does not declare it complete too early.
     pub(super) fn check_log_repaired(&mut self, node: NodeId) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Recovery);

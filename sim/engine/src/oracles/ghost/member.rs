@@ -27,6 +27,8 @@ pub struct MemberModel {
     pub is_bootstrapped: bool,
     /// The last index that a durable snapshot covers.
     pub snapshot: Index,
+    /// The index of the snapshot that the member has begun last, and whether memory has been short since then.
+    pub begun_snapshot: (Index, bool),
     /// The highest commit index in a durable record.
     pub recorded_commit_index: Index,
     /// The highest index of a durable acceptance.
@@ -172,6 +174,7 @@ impl MemberModel {
             incarnation: Incarnation::default(),
             is_bootstrapped: false,
             snapshot: Index::ZERO,
+            begun_snapshot: (Index::ZERO, false),
             recorded_commit_index: Index::ZERO,
             accepted: Index::ZERO,
             directory_id: None,

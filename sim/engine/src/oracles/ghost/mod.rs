@@ -106,6 +106,8 @@ pub struct Ghost {
     closed_sessions: BTreeMap<SessionId, Index>,
     /// For each index: the metadata of the first durable snapshot at that index, in each encoding.
     snapshot_metas: BTreeMap<Index, Vec<SnapshotMeta>>,
+    /// The snapshots whose parts may have another order, because memory was short while they were taken.
+    reordered_snapshots: Vec<SnapshotMeta>,
     /// How many different encodings of one state are allowed. During an upgrade of a typed service, the old and the new
     /// binary each encode the state in their own way.
     pub(crate) snapshot_encodings: usize,
@@ -147,6 +149,7 @@ impl Ghost {
             effects: BTreeMap::new(),
             closed_sessions: BTreeMap::new(),
             snapshot_metas: BTreeMap::new(),
+            reordered_snapshots: Vec::new(),
             snapshot_encodings: 1,
             highest_executed: Index::ZERO,
             timestamps: Timestamps::default(),

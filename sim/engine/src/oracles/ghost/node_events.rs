@@ -79,6 +79,18 @@ impl Ghost {
                 self.member(node).restore(index)
             }
             NodeEvent::LogRepaired => self.check_log_repaired(node),
+            NodeEvent::SnapshotBegun { index } => {
+                self.member(node).begun_snapshot = (index, false);
+                Ok(())
+            }
+            NodeEvent::LimitReached(iosdb_core::Limit::SnapshotMemoryBytes) => {
+                self.member(node).begun_snapshot.1 = true;
+                Ok(())
+            }
+            NodeEvent::StateDropped { index } => {
+                self.on_state_dropped(node, index);
+                Ok(())
+            }
             NodeEvent::SnapshotLost { index } => self.on_snapshot_lost(node, index),
             NodeEvent::Expired { session } => {
                 self.check_not_closed(node, session)?;

@@ -171,16 +171,22 @@ impl Ghost {
     /// Checks a snapshot that has become durable. It must cover a chosen prefix and hold the state that executing this
     /// prefix produces on every member. All snapshots of an index must also have the same bytes. Equal state hashes are
     /// not enough: the hash does not cover a pending configuration, and the receiver of a snapshot may get its first
-    /// part from one member and the rest from another. `meta` describes the snapshot.
+    /// part from one member and the rest from another. The exception is a snapshot that was taken while memory was
+    /// short: it must have the same parts, but may have another order. `meta` describes the snapshot.
     pub(super) fn check_snapshot(&mut self, node: NodeId, meta: SnapshotMeta) -> Result<(), PropertyViolation> {
         let SnapshotMeta { index, state_hash, .. } = meta;
         self.check_commit_index(node, "snapshot", index)?;
         self.check_state_hash(node, "has a snapshot of", index, state_hash)?;
+        if self.member(node).begun_snapshot == (index, true) {
+            self.reordered_snapshots.push(meta);
+        }
+        let is_ordered = |meta: &SnapshotMeta| !self.reordered_snapshots.contains(meta);
+        let differs_from = |other: &SnapshotMeta| {
+            let has_other_bytes = other.block == meta.block && other.checksum != meta.checksum;
+            other.length != meta.length || has_other_bytes && is_ordered(other) && is_ordered(&meta)
+        };
         let known = self.snapshot_metas.entry(index).or_default();
-        if known
-            .iter()
-            .all(|other| other.length != meta.length || other.block == meta.block && other.checksum != meta.checksum)
-        {
+        if known.iter().all(differs_from) {
             known.push(meta);
         }
         if known.len() > self.snapshot_encodings {

@@ -207,7 +207,7 @@ impl Ghost {
             ));
         }
         self.timestamps.log_time = log_time;
-        if digest == Batch::noop().digest() || self.log.epochs().is_change(digest) {
+        if !self.log.epochs().has_timestamp(digest) {
             // No-ops and changes of the configuration carry no log time, so sessions neither start nor expire in them.
             return Ok(());
         }

@@ -104,6 +104,13 @@ impl PeerEvidence {
         }
     }
 
+    /// Sends the `Hello` again on all links, because its content has changed.
+    pub(crate) fn repeat_hello(&mut self, context: &mut StepContext, member: &Member) {
+        if !member.links.connected.is_empty() {
+            self.send_hello(context, member, member.links.connected, false);
+        }
+    }
+
     fn send_hello(&mut self, context: &mut StepContext, member: &Member, to: NodeSet, wants_response: bool) {
         let hello = self.hello(context, member, wants_response);
         context.send(to, PeerMessage::Hello(hello));
