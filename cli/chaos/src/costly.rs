@@ -323,7 +323,7 @@ impl Report {
 }
 
 /// The peak resident memory of a member in bytes. `None` once its process has exited.
-fn peak_memory(member: &MemberProcess) -> Option<u64> {
+pub fn peak_memory(member: &MemberProcess) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", member.pid()?.as_raw_nonzero())).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     line.trim().strip_suffix(" kB")?.parse::<u64>().ok().map(|kb| kb << 10)

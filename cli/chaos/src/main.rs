@@ -21,8 +21,8 @@
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the
 //! faults but not the run. Only the simulator reproduces a run exactly.
 //!
-//! Two subcommands inject no faults: [`costly`] sends the most costly requests, and [`slow`] delays all links or all
-//! disks.
+//! Three subcommands inject no faults: [`costly`] sends the most costly requests, [`full`] loads members whose data is
+//! at its quota, and [`slow`] delays all links or all disks.
 
 mod arguments;
 mod plan;
@@ -56,6 +56,7 @@ mod run;
 mod cgroup;
 mod costly;
 mod costly_tls;
+mod full;
 mod slow;
 mod steps;
 
@@ -103,6 +104,13 @@ enum Command {
     #[command(before_help = "Examples:\n  ios-chaos costly\n  \
                              ios-chaos costly --memory 2GiB --quota 40MiB --for 1m --ios target/release/ios")]
     Costly(CostlyOptions),
+    /// Fill three members with limited memory to their quota, and then do everything that needs memory at once
+    ///
+    /// Every key is overwritten during snapshots and backups, a member catches up by snapshot, and clients read large
+    /// ranges and watch slowly. Each member runs in a cgroup, which needs root. The exit code is not 0 if a member is
+    /// killed, or if a write fails or is lost.
+    #[command(before_help = "Examples:\n  ios-chaos full\n  ios-chaos full --memory 2GiB --value 1MB")]
+    Full(full::FullOptions),
     /// Check that clusters of 3 and 5 start, take writes and fail over with round trips of 2 s, and with syncs of 5 s
     ///
     /// A minute after the delays have ended, a failover must be quick again. The exit code is 8 if a step fails.
@@ -139,6 +147,7 @@ fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit
     match command {
         None => run::run(&global, &chaos.with_possible_faults()?),
         Some(Command::Costly(options)) => costly::costly(&global, &options),
+        Some(Command::Full(options)) => full::run(&global, &options),
         Some(Command::Slow) => slow::run(),
     }
 }

@@ -3,9 +3,12 @@
 use crate::error::LaunchError;
 use iosdb_client::{
     Tls,
-    driver::{Target, query_status},
+    driver::{Target, query_report, query_status},
 };
-use iosdb_core::{Nanos, message::Status};
+use iosdb_core::{
+    Nanos,
+    message::{Report, Status},
+};
 use iosdb_net::child::{self, Purpose};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -140,6 +143,11 @@ impl MemberProcess {
     pub fn status(&self) -> Option<Status> {
         self.child.as_ref()?;
         query_status(self.target(), STATUS_TIMEOUT).ok()
+    }
+
+    /// The member's report, or `None` if it does not respond.
+    pub fn report(&self) -> Option<Report> {
+        query_report(self.target(), STATUS_TIMEOUT).ok()
     }
 
     pub fn target(&self) -> Target {
