@@ -116,7 +116,9 @@ impl Compactor {
     /// If the history exceeds its limit, estimates the compaction revision that shrinks it to 7/8 of the limit. The
     /// estimate assumes equally sized revisions; the next check corrects any error.
     fn revision_to_fit_budget(&self, member: &MemberStatus) -> Option<Revision> {
-        let store_bytes = self.retention.store_bytes;
+        // Until its cluster is upgraded, a member has less capacity than its memory allows.
+        let store_bytes =
+            self.retention.store_bytes.min(member.capacity_bytes.map_or(u64::MAX, |bytes| bytes / 16 * 15));
         let used = member.usage.history.used;
         let limit = store_bytes.saturating_sub(member.usage.state.used).max(store_bytes / 16);
         if used <= limit {

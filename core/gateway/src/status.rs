@@ -17,6 +17,9 @@ pub struct MemberStatus {
     /// The oldest available revision. Changes before it are compacted.
     pub oldest_revision: Revision,
     pub usage: Usage,
+    /// The [bytes for the state and its history](iosdb_core::Capacity::service_bytes) that this member has at its
+    /// feature level. `None` if there is no limit.
+    pub capacity_bytes: Option<u64>,
     pub auth: AuthStatus,
     pub storage: Storage,
     /// The wall-clock time in nanoseconds since 1970.

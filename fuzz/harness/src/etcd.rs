@@ -119,6 +119,7 @@ fn member_status(revision: Revision) -> MemberStatus {
         unavailability: None,
         oldest_revision: Revision(0),
         usage: Default::default(),
+        capacity_bytes: None,
         storage: Default::default(),
         unix_ns: 0,
     }

@@ -24,7 +24,7 @@ mod warnings;
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
 pub use members::{InvalidMember, Listen, MemberConfig};
-pub use memory::{BudgetExceeded, Reservations, StoreLimits};
+pub use memory::{BudgetExceeded, Reservations, StoreLimits, container_budget};
 pub use settings::{InvalidChange, changeable_keys, cluster_values, parse_change};
 pub use spelling::closest_name;
 pub use store_settings::{BCRYPT_COSTS, EtcdVersion};
@@ -50,7 +50,7 @@ pub struct ClusterFile {
     pub persistence: Persistence,
     /// The limits that each member applies to all its clients together.
     pub limits: ClientLimits,
-    /// The memory budget in bytes. `None` means 7/8 of the container's or machine's memory.
+    /// The memory budget in bytes. `None` means most of the container's or machine's memory.
     pub memory: Option<u64>,
     /// The disk budget in bytes. `None` sets no limit; `ios serve` then fills in the space of the data directory.
     pub disk: Option<u64>,

@@ -131,7 +131,8 @@ settings! {
     /// passwords of more than 72 bytes, Ios uses Argon2id.
     promised bcrypt_cost: number().within(crate::BCRYPT_COSTS, "4 to 14").optional() => file.bcrypt_cost;
     /// All memory that this member may use, also under attack or while it receives a snapshot. The quota and the other
-    /// limits are reserved from it. The default is 7/8 of the memory of the container or the machine.
+    /// limits are reserved from it. The default is 7/8 of the memory of the machine or the container, and more in a
+    /// container of over 1.3 GiB.
     promised memory: size().within(MEMORY_MIN.., "a size of at least \"128MiB\"").optional() => file.memory;
     /// All disk space that this member may use. The quota is at most a fifth of it. The default is the size of the
     /// member's files plus the free space, at the start at which that sum was largest.

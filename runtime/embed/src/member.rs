@@ -120,7 +120,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let rejoins = config.file.replace == Replace::Auto && start != Start::Join;
         config.file.options.replace_after = Some(if rejoins { config.file.replace_after } else { Nanos::ZERO });
         config.file.options.check_replay = config.check_replay;
-        let reserved = config.file.reservations().map_err(Error::invalid)?;
+        let reserved = config.file.reservations_for_copies().map_err(Error::invalid)?;
         let settings = config.file.server_config(&reserved, id, data.into());
         let others = config.file.members.iter().filter(|member| member.id != id).map(|member| member.client.clone());
         let others = Cluster { endpoints: others.collect(), ..config.cluster() };

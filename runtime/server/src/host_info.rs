@@ -272,6 +272,12 @@ pub fn memory_limit() -> u64 {
     }
 }
 
+/// Whether [`memory_limit`] is the limit of a control group, so that other programs have memory of their own.
+pub fn has_container_memory_limit() -> bool {
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    group_memory(Path::new("/sys/fs/cgroup"), &groups).is_some_and(|group| group.limit == memory_limit())
+}
+
 /// The memory in use and its limit, for the machine or for a control group of this process, whichever has the lowest
 /// limit. Page cache does not count as used, because the system reclaims it on demand.
 fn memory_usage() -> Utilization {

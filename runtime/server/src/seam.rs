@@ -26,8 +26,12 @@ pub struct MemberStatus {
     /// Changes before this revision are compacted.
     pub oldest_revision: Revision,
     pub usage: Usage,
+    /// See [`Node::capacity_bytes`](iosdb_core::Node::capacity_bytes).
+    pub capacity_bytes: Option<u64>,
     pub auth: AuthStatus,
     pub storage: Storage,
+    /// The node's part of the [memory pool](crate::ClientLimits::pool), in bytes.
+    pub pooled_bytes: usize,
     /// The time of day in nanoseconds since 1970.
     pub unix_ns: u64,
 }

@@ -45,7 +45,8 @@ impl Protocols {
             small_bytes: if file.history_revisions.is_some() { 0 } else { small_bytes },
             // Compaction starts at 15/16 of the hard limit, because at the limit itself every write would advance the
             // oldest revision.
-            store_bytes: reserved.options.capacity.expect("a reservation has a capacity").service_bytes / 16 * 15,
+            store_bytes: reserved.options.upgraded_capacity.expect("a store has two capacities").service_bytes / 16
+                * 15,
         };
         let aliases = file.members.iter().filter_map(|member| member.http.as_ref());
         Self {

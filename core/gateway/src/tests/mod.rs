@@ -156,6 +156,7 @@ impl World {
             unavailability: self.unavailability,
             oldest_revision: self.store.oldest_revision(),
             usage: self.store.usage(),
+            capacity_bytes: None,
             auth: self.store.auth_status(),
             storage: self.storage.clone(),
             unix_ns: 1_782_000_000_000_000_000,

@@ -1,8 +1,14 @@
 //! The memory budget of a member. Every structure that outside input can make grow has a demand on one [`account`], and
 //! its limit is derived from the memory that it is granted. The store gets the remaining balance.
 //! `docs/reference/configuration.md` has a table of the resulting limits.
+//!
+//! A store has two capacities. Below feature level 2, it has the one that version 1.0.0-rc.3 derives from the same
+//! budget, so that a rollback still fits. That version reserves room for every limit at once, and for a second copy of
+//! the state. From level 2 on, snapshots need only [a small reserve](capacity), and connections, buffers and watches
+//! share [one pool](ClientLimits::pool) with the data.
 
 mod account;
+mod capacity;
 
 pub use account::BudgetExceeded;
 
@@ -11,8 +17,9 @@ use account::{
     Demand, MIB,
     Share::{Queue, Table},
 };
+use capacity::{SnapshotNeeds, snapshot_reserve};
 use iosdb_core::{Capacity, Limits, Options};
-use iosdb_server::{ClientLimits, memory_limit};
+use iosdb_server::{ClientLimits, has_container_memory_limit, memory_limit};
 
 /// The smallest budget.
 pub const MEMORY_MIN: u64 = 128 * MIB;
@@ -24,7 +31,18 @@ const PROGRAM_BYTES: u64 = (12 + 20) * MIB;
 /// The working memory of a thread, in messages of the largest size: it decodes one request, and encodes one reply.
 const WORKING_MESSAGES: u64 = 8;
 
-/// The limits of a member. Even if all are reached at once, they fit into its budget.
+/// Even when the data has its maximum size, the clients' pool keeps a third of what connections, buffers and watches
+/// could use together, up to this many bytes.
+const POOL_RESERVE_MAX: u64 = 192 * MIB;
+const POOL_RESERVE_DIVISOR: u64 = 3;
+/// The smallest limit on the number of connections.
+const CONNECTIONS_MIN: u64 = 64;
+/// A container leaves at most this many bytes, plus a 32nd of its limit, to the program's code, the page cache and
+/// sockets. Those do not grow in proportion to the data.
+const CONTAINER_HEADROOM_BYTES: u64 = 128 * MIB;
+const CONTAINER_HEADROOM_DIVISOR: u64 = 32;
+
+/// The limits of a member. Whatever its clients do, it stays within its budget.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reservations {
     pub options: Options,
@@ -35,6 +53,7 @@ pub struct Reservations {
 /// The limits of the store, in bytes. `iosdb_store::Limits` describes the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreLimits {
+    /// The quota at the newest feature level, which is that of a new or restored cluster.
     pub quota_bytes: u64,
     pub request_bytes_max: usize,
     pub compacted_bytes_max: u64,
@@ -61,25 +80,53 @@ demands! {
     command_bytes, reads, read_bytes, batches, log_bytes, disk_bytes, link_bytes, compacted_bytes
 }
 
-/// The memory that a store with this quota needs. It is doubled, because a snapshot that is received or written holds
-/// up to a second copy, and a quarter is added, because the allocator rounds sizes up by that much.
-fn store_bytes(quota: u64) -> u64 {
-    (2 * Capacity::memory_for(quota.min(MEMORY_MAX))).div_ceil(4) * 5
+#[derive(Clone, Copy)]
+struct Budgets {
+    current: u64,
+    /// The budget that version 1.0.0-rc.3 has with the same settings. That version treats a container like a machine.
+    rollback: u64,
 }
 
-/// The largest quota whose store fits into `bytes`, by binary search.
-fn largest_quota(bytes: u64) -> u64 {
-    let bits = (0..MEMORY_MAX.ilog2()).rev().map(|bit| 1 << bit);
-    bits.fold(0, |quota, bit| if store_bytes(quota | bit) <= bytes { quota | bit } else { quota })
+/// The result of dividing a budget.
+struct Division {
+    granted: Uses<usize>,
+    /// The bytes that no other use is granted.
+    service_bytes: u64,
+}
+
+/// The default budget on a machine with this much memory. The rest is left to other programs and to the kernel.
+fn machine_budget(memory: u64) -> u64 {
+    (memory / 8 * 7).clamp(MEMORY_MIN, MEMORY_MAX)
+}
+
+/// The default budget in a container with this memory limit.
+pub fn container_budget(limit: u64) -> u64 {
+    let headroom = CONTAINER_HEADROOM_BYTES + limit / CONTAINER_HEADROOM_DIVISOR;
+    limit.saturating_sub(headroom).clamp(machine_budget(limit), MEMORY_MAX)
 }
 
 impl ClusterFile {
-    /// The budget in bytes. The default leaves an eighth to the program's code, the page cache and sockets.
+    /// The budget in bytes.
     pub fn memory_budget(&self) -> u64 {
-        self.memory.unwrap_or_else(|| (memory_limit() / 8 * 7).max(MEMORY_MIN)).min(MEMORY_MAX)
+        match self.memory {
+            Some(bytes) => bytes.min(MEMORY_MAX),
+            None if has_container_memory_limit() => container_budget(memory_limit()),
+            None => machine_budget(memory_limit()),
+        }
     }
 
-    fn demands(&self) -> Uses<Demand> {
+    fn budgets(&self) -> Budgets {
+        let rollback = self.memory.map_or_else(|| machine_budget(memory_limit()), |bytes| bytes.min(MEMORY_MAX));
+        Budgets { current: self.memory_budget(), rollback }
+    }
+
+    /// Divides `budget` so that a service with these `needs` has at least `quota`, if that is given.
+    fn divide(&self, budget: u64, needs: SnapshotNeeds, quota: Option<u64>) -> Result<Division, BudgetExceeded> {
+        let (granted, balance) = self.demands(needs, quota).reserve(budget)?;
+        Ok(Division { service_bytes: granted.store_bytes as u64 + balance, granted })
+    }
+
+    fn demands(&self, needs: SnapshotNeeds, quota: Option<u64>) -> Uses<Demand> {
         let options = &self.options;
         let default = Options::default();
         let limits = Limits::DEFAULT;
@@ -92,16 +139,21 @@ impl ClusterFile {
         // At least two peers are assumed, because a single member may get peers later.
         let peers = self.members.len().max(3) as u64 - 1;
         Uses {
-            store_bytes: exactly(store_bytes(4 * MIB), 1)
-                .overridden_by("max_state_bytes", self.max_state_bytes.map(store_bytes)),
+            store_bytes: exactly(needs.memory_for(4 * MIB), 1)
+                .overridden_by("max_state_bytes", quota.map(|quota| needs.memory_for(quota))),
             // This never goes below the default, because replies and pages do not shrink with `max_request_bytes`.
             message_bytes: exactly(usual_message as u64, WORKING_MESSAGES)
                 .overridden_by("max_request_bytes", changed(message.max(usual_message), usual_message)),
             threads: exactly(0, WORKING_MESSAGES * message.max(usual_message) as u64)
                 .overridden_by("threads", changed(self.limits.threads, 0)),
-            connections: demand(Table(19), 64, self.limits.connections, ClientLimits::CONNECTION_BYTES as u64)
-                .overridden_by("clients_max", self.clients_max.map(|count| count as u64)),
-            client_bytes: demand(Table(7), (3 * message * self.limits.threads.max(1)) as u64, self.limits.memory, 1)
+            connections: demand(
+                Table(19),
+                CONNECTIONS_MIN,
+                self.limits.connections,
+                ClientLimits::CONNECTION_BYTES as u64,
+            )
+            .overridden_by("clients_max", self.clients_max.map(|count| count as u64)),
+            client_bytes: demand(Table(7), self.buffer_bytes_min(), self.limits.memory, 1)
                 .overridden_by("clients_memory", self.clients_memory.map(|bytes| bytes as u64)),
             watch_bytes: demand(Table(4), MIB, options.watch_memory, 1),
             sessions: demand(Table(4), 256, limits.sessions, 4 << 10),
@@ -129,12 +181,84 @@ impl ClusterFile {
         }
     }
 
-    /// Divides the budget into limits. Explicit settings are served first, and the defaults adapt to what is left.
+    fn buffer_bytes_min(&self) -> u64 {
+        (self.limits.buffer_bytes_min() * self.limits.threads.max(1)) as u64
+    }
+
+    /// Returns the bytes that connections, buffers and watches could use together, and the part of them that stays
+    /// reserved when the data has its maximum size. Watches and explicit settings are always reserved in full.
+    fn pool_bytes(&self, granted: &Uses<usize>) -> (u64, u64) {
+        let connection_bytes = |count: u64| count * ClientLimits::CONNECTION_BYTES as u64;
+        let watches = granted.watch_bytes as u64;
+        let most = connection_bytes(granted.connections as u64) + granted.client_bytes as u64 + watches;
+        let connections =
+            self.clients_max.map_or(CONNECTIONS_MIN * granted.threads.max(1) as u64, |count| count as u64);
+        let buffers = self.clients_memory.map_or(0, |bytes| bytes as u64).max(self.buffer_bytes_min());
+        let needed = connection_bytes(connections) + buffers + watches;
+        (most, needed.max((most / POOL_RESERVE_DIVISOR).min(POOL_RESERVE_MAX)))
+    }
+
+    /// The largest quota at feature level 2, given the limits of all other uses. `undivided_bytes` is the part of the
+    /// budget that `division` does not cover.
+    fn upgraded_quota(&self, division: &Division, undivided_bytes: u64) -> u64 {
+        let (pooled, reserved) = self.pool_bytes(&division.granted);
+        let bytes = division.service_bytes + undivided_bytes + pooled;
+        SnapshotNeeds::Reserve.largest_quota(bytes.saturating_sub(reserved))
+    }
+
+    /// Divides the budget into limits for the store. Explicit settings are served first, and the defaults adapt to what
+    /// is left.
     pub fn reservations(&self) -> Result<Reservations, BudgetExceeded> {
-        let (granted, balance) = self.demands().reserve(self.memory_budget())?;
-        let largest_quota = largest_quota(granted.store_bytes as u64 + balance);
-        let capacity = Capacity {
-            quota_bytes: self.max_state_bytes.unwrap_or(largest_quota),
+        self.reservations_within(self.budgets())
+    }
+
+    fn reservations_within(&self, budgets: Budgets) -> Result<Reservations, BudgetExceeded> {
+        let setting = self.max_state_bytes;
+        let rollback_division = |quota| self.divide(budgets.rollback, SnapshotNeeds::SecondCopy, quota);
+        let rollback_bytes = rollback_division(setting)
+            .or_else(|_| rollback_division(None))
+            .map_or(0, |division| division.service_bytes);
+        // The other limits are the same at both levels. They shrink only if the operator's quota needs their memory.
+        let default_division = rollback_division(None).ok().map(|division| {
+            let quota = self.upgraded_quota(&division, budgets.current - budgets.rollback);
+            (division, quota)
+        });
+        let (division, quota) = match default_division {
+            Some((division, quota)) if Some(quota) >= setting => (division, quota),
+            _ => {
+                let division = self.divide(budgets.current, SnapshotNeeds::Reserve, setting)?;
+                let quota = self.upgraded_quota(&division, 0);
+                (division, quota)
+            }
+        };
+        let rollback_quota = SnapshotNeeds::SecondCopy.largest_quota(rollback_bytes).clamp(MIB, quota.max(MIB));
+        let mut reserved = self.limits_for(&division.granted, rollback_quota, Some(quota));
+
+        let data_bytes = Capacity::service_bytes_for(quota) + snapshot_reserve(quota);
+        let (_, pool_reserve) = self.pool_bytes(&division.granted);
+        let to_usize = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        reserved.options.memory_bytes_max = data_bytes;
+        reserved.options.limits.snapshot_memory_bytes = to_usize(data_bytes);
+        reserved.options.catch_up_bytes = snapshot_reserve(quota);
+        reserved.clients.pool = to_usize(ClientLimits::with_allocator_overhead(data_bytes) + pool_reserve);
+        Ok(reserved)
+    }
+
+    /// Like [`ClusterFile::reservations`], for a service whose snapshots hold a whole copy of its state.
+    pub fn reservations_for_copies(&self) -> Result<Reservations, BudgetExceeded> {
+        let division = self.divide(self.budgets().rollback, SnapshotNeeds::SecondCopy, self.max_state_bytes)?;
+        let quota = SnapshotNeeds::SecondCopy.largest_quota(division.service_bytes);
+        let mut reserved = self.limits_for(&division.granted, quota, None);
+        reserved.options.memory_bytes_max = 2 * Capacity::memory_for(quota);
+        reserved.options.limits.snapshot_memory_bytes =
+            usize::try_from(reserved.options.memory_bytes_max).unwrap_or(usize::MAX);
+        Ok(reserved)
+    }
+
+    /// The limits that follow from the granted memory, and from the largest quotas that fit below and at level 2.
+    fn limits_for(&self, granted: &Uses<usize>, largest_quota: u64, upgraded_quota: Option<u64>) -> Reservations {
+        let capacity_for = |largest_quota: u64| Capacity {
+            quota_bytes: self.max_state_bytes.map_or(largest_quota, |setting| setting.min(largest_quota)),
             service_bytes: Capacity::service_bytes_for(largest_quota),
             sessions: granted.sessions as u32,
             reply_bytes: granted.reply_bytes as u32,
@@ -154,14 +278,14 @@ impl ClusterFile {
                 ready_read_bytes: granted.read_bytes,
                 ..self.options.limits
             },
-            capacity: Some(capacity),
-            memory_bytes_max: 2 * Capacity::memory_for(largest_quota),
+            capacity: Some(capacity_for(largest_quota)),
+            upgraded_capacity: upgraded_quota.map(capacity_for),
             ..self.options.clone()
         };
         if let Some(bytes) = self.disk {
             options.fit_to_disk_space(bytes);
         }
-        let capacity = options.capacity.expect("set above");
+        let capacity = options.upgraded_capacity.or(options.capacity).expect("set above");
         let connection_bytes = granted.connections * ClientLimits::CONNECTION_BYTES;
         let with_borrowed_bytes = (granted.client_bytes + connection_bytes / 3 * 2).min(self.limits.memory);
         let gateways = self.members.len().max(1) * granted.threads.max(1);
@@ -179,7 +303,7 @@ impl ClusterFile {
             quota_bytes: capacity.quota_bytes,
             compacted_bytes_max: granted.compacted_bytes as u64,
         };
-        Ok(Reservations { options, clients, store })
+        Reservations { options, clients, store }
     }
 }
 
@@ -192,48 +316,86 @@ mod tests {
         Ok(ClusterFile::parse("ios.toml", &text).map_err(|error| error.message)?.reservations().unwrap())
     }
 
+    /// The limits in a container of this size, without any setting.
+    fn in_container(mebibytes: u64) -> Reservations {
+        let file = ClusterFile::parse("ios.toml", &crate::single_member_file()).unwrap();
+        let limit = mebibytes * MIB;
+        file.reservations_within(Budgets { current: container_budget(limit), rollback: machine_budget(limit) }).unwrap()
+    }
+
     #[test]
     fn the_limits_add_up_to_at_most_the_budget() {
         for mebibytes in [128, 224, 1792, 30_000, 1 << 20] {
-            for setting in ["", "clients_max = 500", "max_state_bytes = \"12MiB\"", "threads = 1", "reads_max = 9000"] {
+            let larger_quota = format!("max_state_bytes = \"{}MiB\"", (mebibytes - 100) * 2 / 5);
+            let settings = [
+                "",
+                "clients_max = 500",
+                "max_state_bytes = \"12MiB\"",
+                &larger_quota,
+                "threads = 1",
+                "reads_max = 9000",
+            ];
+            for setting in settings {
                 let Reservations { options, clients, store } =
                     reservations(&format!("memory = \"{mebibytes}MiB\"\n{setting}")).unwrap();
                 options.check().unwrap();
                 let limits = options.limits;
-                let capacity = options.capacity.unwrap();
+                let capacity = options.upgraded_capacity.unwrap();
                 assert!(Capacity::service_bytes_for(capacity.quota_bytes) <= capacity.service_bytes);
+                assert!(capacity.service_bytes + 12 * MIB <= limits.snapshot_memory_bytes as u64);
+                assert!(options.capacity.unwrap().service_bytes <= capacity.service_bytes);
                 let queues = limits.queue_bytes + 2 * limits.ready_read_bytes + 2560 * options.reads_max;
                 let log = 2 * limits.log_memory_bytes + limits.disk_backlog_bytes + 3 * options.link_bytes;
-                let local = (clients.total_memory + options.watch_memory + queues + log) as u64;
                 let sessions = u64::from(4096 * capacity.sessions + 2 * capacity.reply_bytes);
-                let copies = capacity.service_bytes / 2 * 5 + store.compacted_bytes_max;
-                let sum = (PROGRAM_BYTES + local + sessions + copies) / MIB;
-                assert!((mebibytes * 2 / 3..mebibytes).contains(&sum), "{sum} of {mebibytes} MiB with {setting}");
+                let tables = ClientLimits::with_allocator_overhead(capacity.service_bytes / 16);
+                let service = sessions + tables + store.compacted_bytes_max;
+                let total = PROGRAM_BYTES + (clients.pool + queues + log) as u64 + service;
+                assert!(total <= mebibytes * MIB, "{mebibytes} MiB, {setting}: {total}");
+
+                let node_bytes = limits.snapshot_memory_bytes / 4 * 5 + options.watch_memory;
+                let connections = if setting.starts_with("clients_max") { 500 } else { 64 };
+                let clients_need = clients.buffer_bytes_min() + connections * ClientLimits::CONNECTION_BYTES;
+                assert!(node_bytes + clients_need <= clients.pool, "{mebibytes} MiB, {setting}");
             }
         }
+    }
+
+    #[test]
+    fn the_default_quota_is_a_third_to_a_half_of_a_container() {
+        for (mebibytes, percent) in [(512, 33), (2048, 40), (6144, 50)] {
+            let quota = in_container(mebibytes).store.quota_bytes;
+            assert!(quota * 100 >= percent * mebibytes * MIB, "{mebibytes} MiB: {} MiB", quota / MIB);
+        }
+    }
+
+    #[test]
+    fn below_level_2_the_quota_is_that_of_the_first_release() {
+        let quota = |mebibytes| in_container(mebibytes).options.capacity.unwrap().quota_bytes / MIB;
+        assert_eq!([256, 2048, 8192, 32_768].map(quota), [26, 349, 1593, 7952]);
     }
 
     #[test]
     fn the_reference_shows_the_default_limits() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
         let row = |container: u64| {
-            let Reservations { options, clients, store } =
-                reservations(&format!("memory = {}", container * MIB / 8 * 7)).unwrap();
+            let Reservations { options, clients, store } = in_container(container);
             let quota = store.quota_bytes / MIB;
+            let first_quota = options.capacity.unwrap().quota_bytes / MIB;
             let sessions = options.capacity.unwrap().sessions;
             let connections = clients.connections;
             let buffers = clients.memory >> 20;
             let watches = options.watch_memory >> 20;
-            format!("| {container} MiB | {quota} MiB | {connections} | {buffers} MiB | {sessions} | {watches} MiB |\n")
+            let quotas = format!("{quota} MiB | {first_quota} MiB");
+            format!("| {container} MiB | {quotas} | {connections} | {buffers} MiB | {sessions} | {watches} MiB |\n")
         };
-        let rows = [256, 2048, 8192, 32_768].map(row).concat();
+        let rows = [256, 512, 2048, 6144, 32_768].map(row).concat();
         assert!(std::fs::read_to_string(page).unwrap().contains(&rows), "\n{rows}");
     }
 
     #[test]
     fn settings_that_overdraw_the_budget_are_named_with_their_cost() {
         let error = reservations("memory = \"1GiB\"\nmax_state_bytes = \"1GiB\"\nclients_max = 1024").unwrap_err();
-        let costs = "its budget is 1024 MiB; `max_state_bytes` takes 3265 MiB; `clients_max` takes 40 MiB. Raise";
+        let costs = "its budget is 1024 MiB; `max_state_bytes` takes 1713 MiB; `clients_max` takes 40 MiB. Raise";
         assert!(error.contains(costs), "{error}");
         assert!(reservations(&format!("memory = {0}\nmax_state_bytes = {0}\nlength = {0}", i64::MAX)).is_err());
     }

@@ -176,6 +176,8 @@ impl Fixture {
         self.clients.receive(self.now, self.poll.registry(), &mut self.inputs);
         while let Some(detail) = self.clients.needs_status(self.now) {
             let member = MemberStatus {
+                pooled_bytes: 0,
+                capacity_bytes: None,
                 auth: Default::default(),
                 status: self.status.clone(),
                 unavailability: None,

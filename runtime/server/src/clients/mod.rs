@@ -174,6 +174,11 @@ impl Clients {
         self.unauthenticated.is_auth_enabled = is_enabled;
     }
 
+    /// Sets how many bytes of [`ClientLimits::pool`] the node uses.
+    pub(crate) fn set_node_bytes(&mut self, bytes: usize) {
+        self.table.set_node_bytes(bytes);
+    }
+
     /// Passes the accepted connections to `workers`, if there are any. From then on, all new connections go to the
     /// workers, except those to the `metrics` address.
     pub(crate) fn hand_over_to_workers(&mut self, workers: &mut Workers) {

@@ -72,6 +72,9 @@ impl Clients {
         while let Some(id) = self.unauthenticated.next_eviction(self.table.memory(&*self.gateway).limit as usize) {
             self.close(now, id, "it holds too much memory for a connection without a user", inputs);
         }
+        for id in self.table.evictions_for_pool() {
+            self.close(now, id, "the data needs this connection's memory, and it has been silent longest", inputs);
+        }
         for id in self.table.evictions_for_memory(now, &mut *self.gateway) {
             self.close(now, id, "the memory for clients is used up, and this connection holds the most", inputs);
         }

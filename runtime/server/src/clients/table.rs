@@ -21,6 +21,10 @@
 //! together hold at most [`ClientLimits::memory`]. If they hold more, the largest HTTP/2 streams of the largest
 //! connection are aborted. If the streams account for less than half of that connection's memory, the connection is
 //! closed instead.
+//!
+//! Connections and their buffers also share [a pool](ClientLimits::pool) with the node's data and watches. While the
+//! node holds little, all limits of this table apply in full. As the node's part grows, buffers get less memory first,
+//! and then fewer connections are allowed.
 
 use super::{
     connection::{Accepted, Connection, Protocol},
@@ -73,6 +77,9 @@ const QUEUE_MAX: usize = 8 << 20;
 /// takes no memory from identified clients.
 const UNIDENTIFIED_DIVISOR: usize = 16;
 
+/// Each thread can keep this many connections, however little is left of the [pool](ClientLimits::pool).
+const POOLED_CONNECTIONS_MIN: usize = 64;
+
 /// Limits on the resources that clients use, at all addresses and in all protocols together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClientLimits {
@@ -83,6 +90,9 @@ pub struct ClientLimits {
     /// Upper bound on the sum of `memory` and [`ClientLimits::CONNECTION_BYTES`] for each open connection. So the fewer
     /// connections are open, the more memory is available for buffers.
     pub total_memory: usize,
+    /// The bytes that the connections and their buffers share with the node's data and watches. The node takes what it
+    /// needs, up to its own limits, and the clients get the rest.
+    pub pool: usize,
     /// The budget of the whole process, in bytes. Clients get less than `memory` while resident memory is near it.
     pub resident_memory: u64,
     /// Maximum number of sessions that carry etcd calls, per thread.
@@ -108,6 +118,7 @@ impl Default for ClientLimits {
             connections: 16_384,
             memory: 1 << 30,
             total_memory: usize::MAX,
+            pool: usize::MAX,
             resident_memory: u64::MAX,
             sessions: 1024,
             calls: 1 << 16,
@@ -127,6 +138,17 @@ impl ClientLimits {
     /// Maximum bytes of a whole request. As in etcd, this allows an extra 512 KiB for keys and encoding.
     pub fn message_bytes(&self) -> usize {
         self.request_bytes + (512 << 10)
+    }
+
+    /// The least memory for buffers with which one thread can serve requests of the maximum size.
+    pub fn buffer_bytes_min(&self) -> usize {
+        3 * self.message_bytes()
+    }
+
+    /// The memory that data of this size takes at worst. The allocator rounds the size of a block up by at most a
+    /// quarter.
+    pub fn with_allocator_overhead(bytes: u64) -> u64 {
+        bytes.div_ceil(4).saturating_mul(5)
     }
 
     /// The limits of one worker thread.
@@ -168,6 +190,8 @@ pub(super) struct Table {
     memory: usize,
     /// The part of `memory` that unidentified connections hold.
     unidentified_memory: usize,
+    /// This table's part of [`ClientLimits::pool`].
+    pool_share: usize,
     pressure: MemoryPressure,
     rejections: Rejections,
     rejection_log: LogLimiter,
@@ -188,6 +212,7 @@ impl Table {
             deadlines: Deadlines::default(),
             memory: 0,
             unidentified_memory: 0,
+            pool_share: usize::MAX,
             pressure: MemoryPressure::default(),
             rejections: Rejections::default(),
             rejection_log: LogLimiter::default(),
@@ -213,7 +238,7 @@ impl Table {
     }
 
     pub(super) fn connections(&self) -> Utilization {
-        Utilization { used: self.connections.len() as u64, limit: self.limits.connections as u64 }
+        Utilization { used: self.connections.len() as u64, limit: self.connections_max() as u64 }
     }
 
     pub(super) fn memory(&self, gateway: &dyn Gateway) -> Utilization {
@@ -221,8 +246,22 @@ impl Table {
     }
 
     fn memory_max(&self) -> usize {
-        let connection_bytes = self.connections.len().min(self.limits.connections) * ClientLimits::CONNECTION_BYTES;
-        self.limits.memory.min(self.limits.total_memory.saturating_sub(connection_bytes))
+        let connection_bytes = self.connections.len().min(self.connections_max()) * ClientLimits::CONNECTION_BYTES;
+        self.limits.memory.min(self.limits.total_memory.min(self.pool_share).saturating_sub(connection_bytes))
+    }
+
+    fn connections_max(&self) -> usize {
+        let affordable =
+            self.pool_share.saturating_sub(self.limits.buffer_bytes_min()) / ClientLimits::CONNECTION_BYTES;
+        self.limits.connections.min(affordable)
+    }
+
+    /// Records how many bytes of [`ClientLimits::pool`] the node uses. The rest is divided among the threads.
+    pub(super) fn set_node_bytes(&mut self, bytes: usize) {
+        let limits = &self.limits;
+        // A member whose data exceeds its capacity must still be reachable, so that the data can be deleted.
+        let share_min = limits.buffer_bytes_min() + POOLED_CONNECTIONS_MIN * ClientLimits::CONNECTION_BYTES;
+        self.pool_share = (limits.pool.saturating_sub(bytes) / limits.threads.max(1)).max(share_min);
     }
 
     /// Counts of rejections since the member started.
@@ -264,7 +303,7 @@ impl Table {
         let id = self.find_longest_idle(now, gateway)?;
         self.evictions.inc();
         if let Some(suppressed) = self.eviction_log.record(now) {
-            let limit = self.limits.connections;
+            let limit = self.connections_max();
             tracing::warn!(limit, suppressed, "too many client connections; closed the one that was idle for longest");
         }
         Some((id, "it was idle longest when the connection limit was reached"))
@@ -292,7 +331,7 @@ impl Table {
     }
 
     fn has_capacity(&self) -> bool {
-        self.connections.len() - self.over_limit.len() < self.limits.connections
+        self.connections.len() - self.over_limit.len() < self.connections_max()
     }
 
     /// Whether the listeners with this scope have fewer connections than their share of the limit.
@@ -341,7 +380,7 @@ impl Table {
             self.rejections.connections += 1;
             if let Some(suppressed) = self.rejection_log.record(now) {
                 let address = connection.address;
-                let limit = self.limits.connections;
+                let limit = self.connections_max();
                 tracing::warn!(%address, limit, suppressed, "too many client connections; refused one");
             }
         }
@@ -463,6 +502,20 @@ impl Table {
             return Err("connections without a complete request hold too much memory together");
         }
         Ok(())
+    }
+
+    /// The connections that must be closed because the node's data has grown into their memory. Those that have been
+    /// silent longest are chosen.
+    pub(super) fn evictions_for_pool(&mut self) -> Vec<ConnectionId> {
+        let excess = (self.connections.len() - self.over_limit.len()).saturating_sub(self.connections_max());
+        if excess == 0 {
+            return Vec::new();
+        }
+        let ordinary = self.iter().filter(|(_, connection)| !connection.is_over_limit);
+        let mut by_activity: Vec<_> = ordinary.map(|(id, connection)| (connection.active_at, id)).collect();
+        by_activity.select_nth_unstable(excess - 1);
+        self.rejections.out_of_memory += excess as u64;
+        by_activity[..excess].iter().map(|(_, id)| *id).collect()
     }
 
     /// Enforces the memory budget: aborts streams, and returns the connections that must be closed.

@@ -319,7 +319,10 @@ impl Worker {
             let is_stopping = commands.last().is_some_and(|command| matches!(command, WorkerCommand::Stop));
             let diagnostics = self.execute_commands(now, commands);
             if may_read {
-                self.clients.set_auth_enabled(lock(&self.status).auth.is_enabled);
+                let status = lock(&self.status);
+                self.clients.set_auth_enabled(status.auth.is_enabled);
+                self.clients.set_node_bytes(status.pooled_bytes);
+                drop(status);
                 self.clients.receive(now, self.poll.registry(), &mut self.inputs);
             }
             if diagnostics.is_some() || self.clients.has_requests_to_serve(now) {

@@ -20,6 +20,7 @@ mod relays;
 mod cluster_queries;
 
 use crate::{
+    ClientLimits,
     audit_log::AuditLog,
     clients::{Clients, EVENTS_PER_POLL, Workers},
     cluster_query::ClusterQueries,
@@ -355,6 +356,7 @@ impl<S: Service> EventLoop<S> {
         }
         let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
+        self.clients.set_node_bytes(pooled_bytes(&self.node));
         if !*has_backlog {
             self.clients.receive(now, self.poll.registry(), inputs);
         }
@@ -653,10 +655,18 @@ pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) 
         unavailability: node.unavailability(),
         oldest_revision: service.oldest_revision(),
         usage: service.usage(),
+        capacity_bytes: node.capacity_bytes(),
         auth: service.auth_status(),
         storage: disk.storage(now),
+        pooled_bytes: pooled_bytes(node),
         unix_ns: unix_ns(),
     }
+}
+
+/// The node's part of [`ClientLimits::pool`].
+fn pooled_bytes<S: Service>(node: &Node<S>) -> usize {
+    let data_bytes = ClientLimits::with_allocator_overhead(node.data_bytes());
+    usize::try_from(data_bytes).unwrap_or(usize::MAX).saturating_add(node.watch_bytes())
 }
 
 /// If `output` is a response to a client, returns the length in bytes of its payload (the service's reply or watch

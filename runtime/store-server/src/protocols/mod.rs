@@ -216,10 +216,20 @@ impl Gateway for StoreGateway {
             self.publish_metrics();
             self.router.render_pages(&mut self.etcd, &diagnostics);
         }
-        let MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns } = status.member;
+        let MemberStatus {
+            status, unavailability, oldest_revision, usage, capacity_bytes, auth, storage, unix_ns, ..
+        } = status.member;
         let follows_other_member = status.leader.is_some_and(|leader| leader != status.node);
-        let member =
-            iosdb_gateway::MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns };
+        let member = iosdb_gateway::MemberStatus {
+            status,
+            unavailability,
+            oldest_revision,
+            usage,
+            capacity_bytes,
+            auth,
+            storage,
+            unix_ns,
+        };
         self.etcd.run_iteration(now, member);
         self.passwords.run_iteration(now, &mut self.etcd);
         self.router.route(now, &mut self.etcd, follows_other_member);

@@ -207,7 +207,16 @@ impl Driver<'_> {
         let usage = store.usage();
         let auth = store.auth_status();
         let unavailability = node.unavailability();
-        MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns: self.world.now().0 }
+        MemberStatus {
+            status,
+            unavailability,
+            oldest_revision,
+            usage,
+            capacity_bytes: None,
+            auth,
+            storage,
+            unix_ns: self.world.now().0,
+        }
     }
 
     /// Passes an input from the gateway to its node. The oracles treat the input like that of any other client. A

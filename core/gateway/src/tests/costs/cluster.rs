@@ -280,7 +280,16 @@ impl Cluster {
         let auth = store.auth_status();
         gateway.run_iteration(
             now,
-            MemberStatus { status, unavailability: None, oldest_revision, usage, auth, storage, unix_ns: now.0 },
+            MemberStatus {
+                status,
+                unavailability: None,
+                oldest_revision,
+                usage,
+                capacity_bytes: None,
+                auth,
+                storage,
+                unix_ns: now.0,
+            },
         );
         while let Some(PasswordJob::Verify { password, hash }) = gateway.take_password_job() {
             let result = PasswordResult { hash: hash.filter(|hash| *hash == password), entropy: [id.0; 32] };

@@ -178,6 +178,33 @@ fn only_idle_connections_are_closed() {
 }
 
 #[test]
+fn clients_return_the_memory_that_they_have_borrowed_from_the_data() {
+    let pool = 100 << 20;
+    let limits = ClientLimits { connections: 100, memory: 50 << 20, pool, ..ClientLimits::default() };
+    let mut fixture = Fixture::with(limits);
+    let mut sockets = Vec::new();
+    for _ in 0..80 {
+        let mut socket = fixture.connect();
+        fixture.now += Nanos::millis(1);
+        fixture.identify(&mut socket);
+        sockets.push(socket);
+    }
+    let mut limits_with = |free_bytes: usize| {
+        fixture.clients.set_node_bytes(pool - free_bytes);
+        fixture.run_iteration();
+        let usage = fixture.clients.usage();
+        (usage.connections.limit as usize, usage.memory.limit as usize)
+    };
+    let bytes_of = |connections| connections * ClientLimits::CONNECTION_BYTES;
+    assert_eq!(limits_with(pool), (100, 50 << 20));
+    assert_eq!(limits_with(bytes_of(80) + (20 << 20)), (100, 20 << 20));
+    assert!(!sockets.iter_mut().any(is_closed));
+    assert_eq!(limits_with(bytes_of(70) + limits.buffer_bytes_min()), (70, limits.buffer_bytes_min()));
+    assert_eq!(Vec::from_iter(sockets.iter_mut().map(is_closed)), [vec![true; 10], vec![false; 70]].concat());
+    assert_eq!(limits_with(0), (64, limits.buffer_bytes_min()));
+}
+
+#[test]
 fn unidentified_connections_take_no_memory_from_identified_ones() {
     let mut fixture = Fixture::with(ClientLimits { connections: 100, memory: 16 << 20, ..ClientLimits::default() });
     let mut identified = fixture.connect();
