@@ -1,17 +1,21 @@
-//! Automatic compaction: retains history for a configured time, within this member's memory budget.
+//! Automatic compaction: retains history for a configured time, within this member's memory budget and quota.
 //!
 //! A compaction is an ordinary write, so all members compact at the same point of the log. Thus members with different
 //! budgets still have the same results and the same state hash. Every member may propose a compaction, so the member
-//! with the smallest budget decides how much history is kept.
+//! with the smallest budget or quota decides how much history is kept. Older versions apply such a write too, so the
+//! rules of this module need no feature level.
 
 use crate::status::MemberStatus;
-use iosdb_core::{Nanos, Revision, Time};
+use iosdb_core::{Capacity, Nanos, Revision, Time};
 use std::collections::VecDeque;
 
 /// How often the size of the history is checked while no etcd client is active.
 const CHECK_INTERVAL: Nanos = Nanos::millis(100);
 /// The revision is sampled this many times within [`Retention::time`].
 const SAMPLES_PER_RETENTION: u64 = 64;
+/// However small the quota is, it leaves this much to the history. That is enough for two writes of the default maximum
+/// size, so that a single write does not cancel every watch.
+const HISTORY_BYTES_MIN: u64 = 4 << 20;
 
 /// How much history a member keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,12 +29,32 @@ pub struct Retention {
     /// Memory budget for state and history together, in bytes. The history may use the part of the budget that the
     /// state leaves free, or 1/16 of the budget if that is more.
     pub store_bytes: u64,
+    /// The quota that an operator has set. State and history together stay within it, as they do in etcd. However, the
+    /// history keeps the minimum that a [`Capacity`] with this quota guarantees, even if the state fills the quota.
+    pub quota_bytes: Option<u64>,
+}
+
+impl Retention {
+    /// The value of [`Retention::store_bytes`] for a member whose [`Capacity`] has these `service_bytes`. Compaction
+    /// starts at 15/16 of that hard limit, because at the limit itself every write would advance the oldest revision.
+    pub fn store_bytes_for(service_bytes: u64) -> u64 {
+        service_bytes / 16 * 15
+    }
+
+    /// The size above which the history is compacted, while the state has `state_bytes`.
+    pub(crate) fn history_bytes_max(&self, state_bytes: u64) -> u64 {
+        let by_memory = self.store_bytes.saturating_sub(state_bytes).max(self.store_bytes / Capacity::HISTORY_DIVISOR);
+        let Some(quota) = self.quota_bytes else { return by_memory };
+        let guaranteed = (Capacity::service_bytes_for(quota) / Capacity::HISTORY_DIVISOR).max(HISTORY_BYTES_MIN);
+        // An eighth is left for the writes during a compaction, and for compacted changes that are still in memory.
+        by_memory.min((quota - quota / 8).saturating_sub(state_bytes).max(guaranteed))
+    }
 }
 
 impl Default for Retention {
     /// The default time is ten minutes, because Kubernetes expects that revisions of this age can still be read.
     fn default() -> Self {
-        Self { time: Nanos::secs(600), revisions: 0, small_bytes: 256 << 20, store_bytes: 2 << 30 }
+        Self { time: Nanos::secs(600), revisions: 0, small_bytes: 256 << 20, store_bytes: 2 << 30, quota_bytes: None }
     }
 }
 
@@ -55,13 +79,25 @@ pub(crate) struct Compactor {
     retry_at: Time,
     /// The number of successful compactions, indexed by their cause.
     counts: [u64; 2],
+    /// The size above which the history is compacted, as of the last check.
+    history_bytes_max: u64,
 }
 
 impl Compactor {
     pub fn new(retention: Retention) -> Self {
-        let next_check_at = Time::ZERO;
-        let retry_at = Time::ZERO;
-        Self { retention, samples: VecDeque::new(), next_check_at, in_flight_cause: None, retry_at, counts: [0; 2] }
+        Self {
+            retention,
+            samples: VecDeque::new(),
+            next_check_at: Time::ZERO,
+            in_flight_cause: None,
+            retry_at: Time::ZERO,
+            counts: [0; 2],
+            history_bytes_max: retention.history_bytes_max(0),
+        }
+    }
+
+    pub fn history_bytes_max(&self) -> u64 {
+        self.history_bytes_max
     }
 
     pub fn deadline(&self) -> Time {
@@ -75,6 +111,10 @@ impl Compactor {
     /// Returns the revision to compact to, if a compaction is due. The caller must then call [`Compactor::finish`].
     pub fn check(&mut self, now: Time, member: &MemberStatus) -> Option<Revision> {
         self.next_check_at = now + CHECK_INTERVAL;
+        // Until its cluster is upgraded, a member has less capacity than its memory allows.
+        let present_bytes = member.capacity_bytes.map_or(u64::MAX, Retention::store_bytes_for);
+        let retention = Retention { store_bytes: self.retention.store_bytes.min(present_bytes), ..self.retention };
+        self.history_bytes_max = retention.history_bytes_max(member.usage.state.used);
         let expired = self.sample(now, member.status.revision);
         if self.in_flight_cause.is_some()
             || now < self.retry_at
@@ -116,11 +156,8 @@ impl Compactor {
     /// If the history exceeds its limit, estimates the compaction revision that shrinks it to 7/8 of the limit. The
     /// estimate assumes equally sized revisions; the next check corrects any error.
     fn revision_to_fit_budget(&self, member: &MemberStatus) -> Option<Revision> {
-        // Until its cluster is upgraded, a member has less capacity than its memory allows.
-        let store_bytes =
-            self.retention.store_bytes.min(member.capacity_bytes.map_or(u64::MAX, |bytes| bytes / 16 * 15));
         let used = member.usage.history.used;
-        let limit = store_bytes.saturating_sub(member.usage.state.used).max(store_bytes / 16);
+        let limit = self.history_bytes_max;
         if used <= limit {
             return None;
         }

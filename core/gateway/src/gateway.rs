@@ -184,6 +184,11 @@ impl Gateway {
         self.calls.compactor.as_ref().map_or(0, |compactor| compactor.count(cause))
     }
 
+    /// The size of the history above which this gateway proposes a compaction. `None` if it never proposes one.
+    pub fn compaction_threshold(&self) -> Option<u64> {
+        self.calls.compactor.as_ref().map(Compactor::history_bytes_max)
+    }
+
     pub fn http_rules(&self) -> &HttpRules {
         &self.http_rules
     }

@@ -39,14 +39,13 @@ impl Protocols {
     /// Derives the settings from the configuration file and the member's memory reservations.
     pub fn of(file: &ClusterFile, reserved: &Reservations) -> Self {
         let small_bytes = (file.memory_budget() / 16).min(Retention::default().small_bytes);
+        let capacity = reserved.options.upgraded_capacity.expect("a store has a capacity for level 2");
         let retention = Retention {
             time: file.history_time,
             revisions: file.history_revisions.unwrap_or(0),
             small_bytes: if file.history_revisions.is_some() { 0 } else { small_bytes },
-            // Compaction starts at 15/16 of the hard limit, because at the limit itself every write would advance the
-            // oldest revision.
-            store_bytes: reserved.options.upgraded_capacity.expect("a store has two capacities").service_bytes / 16
-                * 15,
+            store_bytes: Retention::store_bytes_for(capacity.service_bytes),
+            quota_bytes: file.max_state_bytes,
         };
         let aliases = file.members.iter().filter_map(|member| member.http.as_ref());
         Self {

@@ -25,8 +25,7 @@ fn retained_revisions(world: &World) -> u64 {
 
 #[test]
 fn old_revisions_are_compacted_unless_the_history_is_small() {
-    let mut world =
-        world_with(Retention { time: Nanos::secs(10), revisions: 0, small_bytes: 50_000, store_bytes: 1 << 30 });
+    let mut world = world_with(Retention { time: Nanos::secs(10), small_bytes: 50_000, ..Retention::default() });
     write_for(&mut world, 50);
     assert_eq!(world.store.oldest_revision().0, 0);
     write_for(&mut world, 2);
@@ -36,20 +35,50 @@ fn old_revisions_are_compacted_unless_the_history_is_small() {
 
 #[test]
 fn a_number_of_revisions_outlives_the_retention_time() {
-    let mut world = world_with(Retention { time: Nanos::secs(2), revisions: 9, small_bytes: 0, store_bytes: 1 << 30 });
+    let mut world =
+        world_with(Retention { time: Nanos::secs(2), revisions: 9, small_bytes: 0, ..Retention::default() });
     write_for(&mut world, 20);
     assert_eq!(retained_revisions(&world), 9);
 }
 
 #[test]
 fn history_is_limited_to_the_memory_that_the_current_state_leaves_free() {
-    let mut world = world_with(Retention { time: Nanos::ZERO, revisions: 0, small_bytes: 0, store_bytes: 100_000 });
+    let mut world = world_with(Retention { time: Nanos::ZERO, store_bytes: 100_000, ..Retention::default() });
     write_for(&mut world, 300);
     assert!((85..=100).contains(&retained_revisions(&world)), "{}", retained_revisions(&world));
     put(&mut world, "large", 60_000);
     write_for(&mut world, 1);
     assert!((30..=40).contains(&retained_revisions(&world)), "{}", retained_revisions(&world));
     assert_eq!(world.gateway.compactions(CompactionCause::Age), 0);
+}
+
+#[test]
+fn a_quota_bounds_the_history_but_leaves_it_a_minimum() {
+    const MIB: u64 = 1 << 20;
+    let mut world = world_with(Retention { quota_bytes: Some(10 * MIB), ..Retention::default() });
+    let overwrite = |world: &mut World| {
+        for _ in 0..30 {
+            put(world, "k", MIB as usize / 2);
+            world.advance_time(Nanos::secs(1));
+        }
+    };
+    overwrite(&mut world);
+    assert!((13..=16).contains(&retained_revisions(&world)), "{}", retained_revisions(&world));
+    for key in 0..10 {
+        put(&mut world, &key.to_string(), MIB as usize);
+    }
+    overwrite(&mut world);
+    assert!((6..=7).contains(&retained_revisions(&world)), "{}", retained_revisions(&world));
+}
+
+#[test]
+fn a_full_store_keeps_a_sixteenth_of_a_large_quota_for_the_history() {
+    let quota = 1 << 30;
+    let retention = Retention { quota_bytes: Some(quota), store_bytes: 100 * quota, ..Retention::default() };
+    // A compaction shrinks the history to 7/8 of its limit.
+    assert!((quota / 16..quota / 8).contains(&(retention.history_bytes_max(quota) / 8 * 7)));
+    let small_memory = Retention { store_bytes: quota / 2, ..retention };
+    assert_eq!(small_memory.history_bytes_max(0), quota / 2);
 }
 
 #[test]

@@ -54,7 +54,7 @@ const TABLE: &[Row] = &[
         "The quota of the smallest voter, above which writes that add data are refused; 0 if there is none"),
     ("ios_history_bytes", |diagnostics| diagnostics.report.usage.history.used, "Memory of earlier versions of keys"),
     ("ios_history_limit_bytes", |diagnostics| diagnostics.report.usage.history.limit,
-        "The size at which the oldest versions are compacted"),
+        "The hard limit of the history in the whole cluster. At this size, each write drops the oldest versions"),
 
     ("ios_sessions", |diagnostics| diagnostics.report.status.sessions,
         "Open sessions of clients, in the whole cluster"),

@@ -18,6 +18,7 @@ struct Counts {
     pending_events: u64,
     responses: BTreeMap<u16, u64>,
     compactions: [u64; COMPACTION_CAUSES.len()],
+    compaction_threshold: Option<u64>,
     rejections: Rejections,
     calls: CallCounts,
 }
@@ -32,6 +33,7 @@ pub(crate) struct GatewayMetrics {
     pending_events: Gauge,
     responses: Family<[(&'static str, u16); 1], Counter>,
     compactions: Family<[(&'static str, &'static str); 1], Counter>,
+    compaction_threshold: Gauge,
     rejections: Family<[(&'static str, &'static str); 1], Counter>,
 }
 
@@ -53,6 +55,10 @@ impl GatewayMetrics {
                 "Compactions by this member. The cause `memory` means that the history is shorter than `history_time`",
                 Family::default(),
             ),
+            compaction_threshold: metrics.gauge(
+                "ios_history_compaction_threshold_bytes",
+                "The size of the history above which this member compacts it, because of its memory or its quota",
+            ),
             rejections: metrics.declare(
                 REJECTIONS_METRIC,
                 "Calls and watches of etcd clients that failed because of a limit. Most label values name a setting",
@@ -73,6 +79,7 @@ impl GatewayMetrics {
             pending_events: gateway.pending_events(),
             responses: gateway.responses().clone(),
             compactions: COMPACTION_CAUSES.map(|(_, cause)| gateway.compactions(cause)),
+            compaction_threshold: gateway.compaction_threshold(),
             rejections: gateway.rejections(),
             calls: gateway.call_counts(),
         };
@@ -87,6 +94,8 @@ impl GatewayMetrics {
         self.connections.set(sum(&|counts| counts.connections));
         self.watches.set(sum(&|counts| counts.watches));
         self.pending_events.set(sum(&|counts| counts.pending_events));
+        let thresholds = threads.values().filter_map(|counts| counts.compaction_threshold);
+        self.compaction_threshold.set(thresholds.min().unwrap_or(0));
         for code in threads.values().flat_map(|counts| counts.responses.keys()) {
             let count = sum(&|counts| counts.responses.get(code).copied().unwrap_or(0));
             store(&self.responses.get_or_create(&[("code", *code)]), count);
