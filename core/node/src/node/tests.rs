@@ -47,6 +47,28 @@ impl Node<RecordingService> {
 }
 
 #[test]
+fn old_batches_leave_the_memory_unless_a_peer_is_down() {
+    let [leader, follower] = [NodeId(0), NodeId(2)];
+    let mut cluster = cluster();
+    let write = |cluster: &mut RamCluster<RecordingService>| {
+        (0..4).for_each(|_| _ = cluster.write(leader, Bytes::from_static(&[0; 1 << 19])))
+    };
+    let mebibytes = |cluster: &RamCluster<RecordingService>, id| {
+        cluster.node(id).unwrap().replica.member.log().memory_bytes() >> 20
+    };
+    write(&mut cluster);
+    cluster.run_for(Nanos::secs(55));
+    assert_eq!([leader, follower].map(|id| mebibytes(&cluster, id)), [2, 2]);
+    cluster.run_for(Nanos::secs(70));
+    assert_eq!([leader, follower].map(|id| mebibytes(&cluster, id)), [0, 0]);
+
+    cluster.stop(follower);
+    write(&mut cluster);
+    cluster.run_for(Nanos::secs(125));
+    assert_eq!(mebibytes(&cluster, leader), 2);
+}
+
+#[test]
 fn the_fourth_forwarded_request_refers_the_client_to_the_leader() {
     let mut node = cluster().take(1);
     node.send_request(1, Body::Members);

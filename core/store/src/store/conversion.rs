@@ -1,17 +1,18 @@
 //! The state as plain records, for a conversion to or from the files of another store.
 
 use super::{
-    Entry, History, Key, Position, Store, TTL_MAX, TTL_MIN,
-    leases::Expiry,
+    ENTRY_OVERHEAD_BYTES, Entry, History, Key, LEASE_ATTACHMENT_BYTES, Position, Store, TTL_MAX, TTL_MIN,
+    leases::{Expiry, LEASE_BYTES, deletion_work},
     snapshot::{ENTRY, LEASE},
     users,
 };
 use crate::{
     Codec, Cursor, Metadata, Pair,
     auth::{AuthError, AuthRequest, Permission},
+    watch::deletion_bytes,
 };
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
-use iosdb_core::{LeaseId, Nanos, Revision, permissions::AuthStatus, service::SNAPSHOT_COUNTER_MAX};
+use iosdb_core::{LeaseId, Nanos, Revision, permissions::AuthStatus, service::SNAPSHOT_COUNTER_MAX, work::Work};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The data of an entry that etcd has no counterpart for: the position, time and author of its last change. Zeros mean
@@ -41,6 +42,24 @@ impl<'a> Record<'a> {
             }
             tag => users::decode_record(tag, part.rest()),
         }
+    }
+}
+
+/// The sizes that a store charges, for estimates about data that is not in a store.
+impl Store {
+    /// What a lease without keys adds to [`Store::bytes`].
+    pub const LEASE_BYTES: u64 = LEASE_BYTES;
+
+    /// What an entry adds to [`Store::bytes`], if its key and value together have `length` bytes.
+    pub fn entry_bytes(length: usize, has_lease: bool) -> u64 {
+        let attachment_bytes = if has_lease { LEASE_ATTACHMENT_BYTES } else { 0 };
+        ENTRY_OVERHEAD_BYTES + attachment_bytes + length as u64
+    }
+
+    /// What `key` adds to the cost of deleting the keys of its lease: bytes of watch events, and work. A lease takes no
+    /// keys beyond the [limits](crate::WorkLimits) `deletion_bytes` and `request_work`.
+    pub fn deletion_cost(key: &[u8]) -> (usize, Work) {
+        (deletion_bytes(key), deletion_work(key))
     }
 }
 

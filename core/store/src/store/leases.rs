@@ -44,7 +44,7 @@ struct Lease {
     deletion_work: Work,
 }
 
-fn deletion_work(key: &[u8]) -> Work {
+pub(super) fn deletion_work(key: &[u8]) -> Work {
     visit_work(key) + change_work(key)
 }
 

@@ -80,8 +80,8 @@ pub struct Limits {
     /// cluster's [`Capacity`], its quota replaces this one.
     pub quota_bytes: u64,
     /// How much compacted history stays in memory, for reads and watches that began before the compaction. Such a read
-    /// fails only if more than this many bytes were written and compacted since the read began. If the cluster's
-    /// setting `history_bytes` is lower, that setting applies instead.
+    /// fails only if more than this many bytes were written and compacted since the read began, or if it lasts for
+    /// minutes after the compaction. If the cluster's setting `history_bytes` is lower, that setting applies instead.
     pub compacted_bytes_max: u64,
 }
 
@@ -187,8 +187,7 @@ impl Entry {
 
     /// Approximate memory use of this entry and its key, in bytes.
     fn weight(&self, key: &Key) -> u64 {
-        let attachment_bytes = if self.metadata.lease == LeaseId::NONE { 0 } else { LEASE_ATTACHMENT_BYTES };
-        ENTRY_OVERHEAD_BYTES + attachment_bytes + (key.as_slice().len() + self.value.len()) as u64
+        Store::entry_bytes(key.as_slice().len() + self.value.len(), self.metadata.lease != LeaseId::NONE)
     }
 
     fn pair<'a>(&'a self, key: &'a [u8]) -> Pair<'a> {
@@ -587,6 +586,7 @@ impl Timed for Store {
 
     fn advance(&mut self, context: &ApplyContext) {
         self.log_time = context.log_time;
+        self.history.expire_compacted(context.log_time);
         self.expire_leases();
         self.users.expire_tokens(context.log_time);
     }

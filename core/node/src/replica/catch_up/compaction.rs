@@ -26,7 +26,7 @@ pub(super) struct Compaction {
     /// The value of `Log::bytes_added` when the latest durable snapshot began.
     bytes_at_durable_snapshot: u64,
     /// Everything up to this index is in a durable snapshot.
-    durable_index: Index,
+    pub(super) durable_index: Index,
     /// The log is to be compacted up to this index.
     compact_to: Index,
 }
@@ -132,8 +132,8 @@ impl CatchUp {
     /// batches from the disk, so that peer would have to fetch the whole state instead of those batches. If no peer is
     /// behind, each member has a different threshold, so that the members do not all write at once.
     fn log_growth_allowance(&self, member: &Member, now: Time, length: u64) -> u64 {
-        let is_peer_behind = member.other_members().difference(member.reachable()) != NodeSet::EMPTY
-            || is_transfer_recent(member, self.compaction.evicted_served_at, now);
+        let is_peer_behind =
+            is_peer_unreachable(member) || is_transfer_recent(member, self.compaction.evicted_served_at, now);
         let rank = member.members().iter().position(|id| id == member.id).unwrap_or(0) as u64;
         match length {
             _ if length <= member.options.limits.large_snapshot_bytes as u64 => 0,
@@ -240,6 +240,10 @@ pub(super) fn spare_memory_bytes(member: &Member) -> u64 {
 /// Whether a transfer still counts as in progress. `requested_at` is the time of its latest request.
 pub(super) fn is_transfer_recent(member: &Member, requested_at: Option<Time>, now: Time) -> bool {
     requested_at.is_some_and(|requested_at| now.since(requested_at) < member.timeout().times(SILENCE_TIMEOUTS))
+}
+
+pub(super) fn is_peer_unreachable(member: &Member) -> bool {
+    member.other_members().difference(member.reachable()) != NodeSet::EMPTY
 }
 
 fn is_log_half_full(member: &Member) -> bool {

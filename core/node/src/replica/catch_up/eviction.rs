@@ -4,6 +4,9 @@
 //! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), the log's oldest batches are *evicted*: the log keeps
 //! their digests and their locations in the journal.
 //!
+//! Under a light load, that limit would hold hours of batches that nobody needs, which take more memory than the data of
+//! a small cluster. So batches are also evicted a minute or two after their execution, unless a peer may lack them.
+//!
 //! While a follower waits for older batches or for a snapshot, it cannot execute the batches that it accepts, and so
 //! cannot evict them. It continues to vote, and *spills* those batches: they are kept only in the journal, and are read
 //! back when they can be executed. A restart reads all of them into memory, so they must fit into
@@ -35,7 +38,7 @@
 
 use super::{
     CatchUp,
-    compaction::{is_gap_too_large, spare_memory_bytes},
+    compaction::{is_gap_too_large, is_peer_unreachable, spare_memory_bytes},
     fetch::{response_limits, send_entries},
 };
 use crate::{
@@ -46,8 +49,26 @@ use crate::{
     log::GAP_MAX,
     message::PeerMessage,
     replica::{Replica, member::Member, step_context::StepContext},
+    time::{Nanos, Time},
 };
 use alloc::vec::Vec;
+
+/// A batch is *old* once it was executed between one and two such periods ago.
+const AGING_PERIOD: Nanos = Nanos::secs(60);
+/// A log that takes at most this much memory keeps its old batches.
+const SMALL_LOG_BYTES: u64 = 1 << 20;
+/// The most old batches that one iteration evicts, so that the end of a period causes no pause.
+const OLD_BATCHES_PER_ITERATION: u64 = 64;
+
+/// Tracks which batches are old.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Aging {
+    period_ends_at: Time,
+    /// The applied index when the current period began.
+    applied_before_period: Index,
+    /// The batches up to this index are old.
+    old_through: Index,
+}
 
 /// A peer's request for evicted batches, while the disk reads them. Each peer has at most one such request.
 #[derive(Clone, Debug)]
@@ -69,6 +90,30 @@ pub(crate) enum BatchRequest {
 }
 
 impl CatchUp {
+    /// The index up to which this iteration evicts batches because of their age.
+    #[inline]
+    fn age_batches(&mut self, member: &Member, now: Time, applied: Index) -> Index {
+        let aging = &mut self.aging;
+        if now >= aging.period_ends_at {
+            aging.period_ends_at = now + AGING_PERIOD;
+            aging.old_through = core::mem::replace(&mut aging.applied_before_period, applied);
+        }
+        let last_evicted = member.log().last_evicted();
+        if aging.old_through <= last_evicted || member.log().memory_bytes() <= SMALL_LOG_BYTES {
+            return Index::ZERO;
+        }
+        // The next snapshot deletes the evicted batches, so a peer that lacks one would have to fetch the whole state.
+        if is_peer_unreachable(member) || self.retention.has_pin() {
+            return Index::ZERO;
+        }
+        let unneeded = aging.old_through.min(self.retention.fetched_through());
+        // Evicting a batch that is in the snapshot drops the whole log up to that snapshot, so all of it must be old.
+        if self.compaction.durable_index > unneeded {
+            return Index::ZERO;
+        }
+        unneeded.min(last_evicted.plus(OLD_BATCHES_PER_ITERATION))
+    }
+
     /// Whether the commit of `index` is postponed until a snapshot has replaced this member's lost state. The log's
     /// memory is full, and a batch below the commit index could no longer be spilled.
     pub(crate) fn defers_commit(&self, member: &Member, index: Index) -> bool {
@@ -161,18 +206,19 @@ impl CatchUp {
 }
 
 impl Replica {
-    /// Evicts the oldest batches up to `applied` until the log is within its memory limit. If that is not enough,
-    /// spills the batches that cannot be executed yet.
+    /// Evicts the oldest batches up to `applied` until the log is within its memory limit, and has no old batches.
+    /// If the log is still too large, spills the batches that cannot be executed yet.
     #[inline]
     pub fn evict(&mut self, context: &mut StepContext, applied: Index) {
-        while is_log_memory_full(&self.member)
-            && let index = self.member.log().last_evicted().next()
+        let old_through = self.catch_up.age_batches(&self.member, context.now, applied);
+        while let index = self.member.log().last_evicted().next()
+            && (index <= old_through || is_log_memory_full(&self.member))
             && index <= applied
             && !self.catch_up.compact_if_in_snapshot(index)
             && let Some(location) =
                 context.journal.take_location(index, self.member.log().accepted_batch(index).digest())
         {
-            context.report_if_at_limit(Limit::LogMemoryBytes, true);
+            context.report_if_at_limit(Limit::LogMemoryBytes, index > old_through);
             self.member.paxos.storage().evict(location);
         }
         let chosen = self.member.paxos.known_commit_index();

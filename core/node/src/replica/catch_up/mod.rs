@@ -39,7 +39,7 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use compaction::{Compaction, capacity_for_gap};
-use eviction::{BatchRequest, PendingRead, is_committed_on_disk};
+use eviction::{Aging, BatchRequest, PendingRead, is_committed_on_disk};
 use fetch::{Fetch, response_limits, send_entries, transfer_bytes_max};
 use omitted::OmittedBatches;
 use peers::{fetch_sources, ring_rank};
@@ -59,6 +59,7 @@ pub(crate) struct CatchUp {
     snapshots: Snapshots,
     compaction: Compaction,
     retention: Retention,
+    aging: Aging,
     /// Disk reads in progress for peers that have requested evicted batches.
     evicted_reads: Vec<PendingRead>,
     bulk_transfers: BulkTransfers,

@@ -5,9 +5,9 @@
 //! in the key's next change, or in the store if the key has not changed again. A key's entry at an earlier
 //! revision is found by going back from the key's latest change.
 //!
-//! A compaction takes effect at once, but the newest compacted changes stay in memory, up to a limit in bytes. They
-//! serve the reads and watches that were in progress. These changes are not part of the replicated state, and no write
-//! can observe them.
+//! A compaction takes effect at once, but the newest compacted changes stay in memory, up to a limit in bytes, and
+//! for a few minutes. They serve the reads and watches that were in progress. These changes are not part of the
+//! replicated state, and no write can observe them.
 
 mod blocks;
 
@@ -21,7 +21,7 @@ use alloc::{
 use blocks::Blocks;
 use core::ops::Range;
 use iosdb_core::{
-    Revision,
+    Nanos, Revision, Time,
     audit::{self, AuditResult},
     service::{Captured, ChangeKind, ScrubResult, hash_words},
     work::{self, Work},
@@ -30,6 +30,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of changes per chunk. A chunk is allocated at its full size.
 const CHUNK_SIZE: u64 = 1 << 7;
+/// A compacted change stays in memory for one to two such periods of log time. Otherwise a small store would always
+/// hold the full limit of compacted changes, which can be many times its size.
+const COMPACTED_RETENTION: Nanos = Nanos::secs(120);
+/// This many bytes of compacted changes stay in memory regardless of their age.
+const SMALL_COMPACTED_BYTES: u64 = 1 << 20;
 /// Maximum number of retained changes, so that the distance between any two changes in memory fits into 32 bits.
 const CHANGES_MAX: u64 = u32::MAX as u64 / 2;
 /// Bytes charged for each change, in addition to its key and the replaced value. This is close to the real overhead.
@@ -169,6 +174,12 @@ pub(super) struct History {
     /// All changes from this revision on are in memory. This revision is never above `compacted`.
     oldest_in_memory: Revision,
     compacted_bytes: u64,
+    /// When the current period of [`COMPACTED_RETENTION`] ends.
+    period_ends_at: Time,
+    /// The changes before this position were compacted when the current period began.
+    compacted_before_period: u64,
+    /// The changes before this position were compacted at least one period ago.
+    expired_until: u64,
 }
 
 /// The state of a key after a change.
@@ -219,6 +230,9 @@ impl History {
             freed_until: first,
             oldest_in_memory: compacted,
             compacted_bytes: 0,
+            period_ends_at: Time::ZERO,
+            compacted_before_period: first,
+            expired_until: first,
         }
     }
 
@@ -577,17 +591,28 @@ impl History {
         self.first += count;
     }
 
-    /// Whether the compacted changes in memory take more than `bytes_max` bytes, so that [`History::free`] has work.
-    pub fn can_free(&self, bytes_max: u64) -> bool {
-        self.compacted_bytes > bytes_max
+    /// Marks the changes that were compacted long ago, so that [`History::free`] frees them.
+    #[inline]
+    pub fn expire_compacted(&mut self, log_time: Time) {
+        if log_time >= self.period_ends_at {
+            self.period_ends_at = log_time + COMPACTED_RETENTION;
+            self.expired_until = core::mem::replace(&mut self.compacted_before_period, self.first);
+        }
     }
 
-    /// Frees the oldest compacted changes until at most `bytes_max` bytes of them remain, or `amount` bytes are freed.
+    /// Whether [`History::free`] has work: the compacted changes in memory take more than `bytes_max` bytes, or some
+    /// have expired.
+    pub fn can_free(&self, bytes_max: u64) -> bool {
+        self.compacted_bytes > bytes_max
+            || self.freed_until < self.expired_until && self.compacted_bytes > SMALL_COMPACTED_BYTES
+    }
+
+    /// Frees the oldest compacted changes until [`History::can_free`] is false, or `amount` bytes are freed.
     /// Each freed change is passed to `on_freed`, unless it is saved for a snapshot that includes the change.
     #[inline]
     pub fn free(&mut self, bytes_max: u64, amount: u64, mut on_freed: impl FnMut(Change)) {
-        let bytes_max = bytes_max.max(self.compacted_bytes.saturating_sub(amount));
-        while self.can_free(bytes_max) {
+        let bytes_left_min = self.compacted_bytes.saturating_sub(amount);
+        while self.can_free(bytes_max) && self.compacted_bytes > bytes_left_min {
             let chunk = &mut self.chunks[0];
             let index = (self.freed_until % CHUNK_SIZE) as usize;
             let change = chunk.changes[index].take().expect("the change is still in memory");

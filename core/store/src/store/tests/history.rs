@@ -118,6 +118,27 @@ fn a_continuation_can_see_part_of_a_transaction_and_a_write_cannot_use_one_after
 }
 
 #[test]
+fn compacted_changes_are_freed_after_a_few_minutes() {
+    let mut harness = Harness::default();
+    let mut oldest_in_memory_after = |seconds, operation| {
+        harness.log_time = Time::ZERO + Nanos::secs(seconds);
+        harness.run(&[operation]);
+        while harness.store.has_garbage() {
+            harness.store.free_garbage();
+        }
+        harness.store.oldest_in_memory().0
+    };
+    let value = vec![0; 1 << 20];
+    let compact = |revision| Operation::Compact { revision: Revision(revision) };
+    (0..10).for_each(|_| _ = oldest_in_memory_after(0, put(b"k", &value)));
+    assert_eq!(oldest_in_memory_after(110, compact(6)), 0);
+    assert_eq!(oldest_in_memory_after(120, put(b"other", b"")), 0);
+    assert_eq!(oldest_in_memory_after(230, compact(11)), 0);
+    assert_eq!(oldest_in_memory_after(240, put(b"other", b"")), 6);
+    assert_eq!(oldest_in_memory_after(360, put(b"other", b"")), 11);
+}
+
+#[test]
 fn a_large_compaction_is_freed_in_steps() {
     let mut store = Store::new(Limits { compacted_bytes_max: 0, ..Limits::default() });
     let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
