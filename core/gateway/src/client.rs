@@ -69,7 +69,11 @@ impl CallError {
 
     /// Whether the call failed because it had no user, a wrong password, or insufficient permissions.
     pub fn is_denial(&self) -> bool {
-        self.code == Code::PermissionDenied || [NO_USER.text, AUTH_FAILED.text].iter().any(|text| *text == self.text)
+        // The method `Snapshot` of etcd 3.5 returns the internal errors of its package `auth`, with the code `Unknown`.
+        self.code == Code::PermissionDenied
+            || [NO_USER.text, AUTH_FAILED.text].iter().any(|text| *text == self.text)
+            || self.text == "etcdserver: user name not found"
+            || self.text.starts_with("auth: ")
     }
 
     /// Whether the reply exceeded a size limit.

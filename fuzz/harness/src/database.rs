@@ -17,12 +17,16 @@ use std::io::Cursor;
 const RUN_MARKER: u8 = 0xfd;
 
 /// The readers must not panic on any file. A state that was imported from etcd must survive an export and a second
-/// import, and must pass the store's audit.
+/// import, must pass the store's audit, and must have the size that its inventory has predicted.
 pub fn etcd_database(input: &[u8]) {
     let file = run_length_decode(input);
     _ = Wal::default().read(&file[..]);
+    let inventory = Database::open(Cursor::new(&file)).and_then(|mut database| database.inventory());
     let Ok(State { mut machine, origin }) = read(&file) else { return };
     if origin.is_none() {
+        if let Ok(inventory) = inventory {
+            assert_eq!(inventory.state_bytes, machine.service().bytes());
+        }
         let copy = read(&write(&mut machine)).expect("Ios reads its own snapshot");
         assert!(copy.origin.is_some() && copy.machine.state_hash() == machine.state_hash());
         let store = machine.service_mut();

@@ -182,6 +182,8 @@ pub enum Defect {
     BehindWal { applied: u64, logged: u64 },
     #[error("is too large to be read into memory. Unpack it into a local file first")]
     StreamTooLong,
+    #[error("is neither a file of `etcdctl snapshot save` nor a data directory of etcd")]
+    NotOfEtcd,
 }
 
 /// A request to the cluster has failed.

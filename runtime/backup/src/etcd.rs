@@ -2,15 +2,16 @@
 
 use crate::{
     error::{BackupError, Defect, io_error},
+    input::{self, Decryption},
     location::{Location, open_file},
 };
 use iosdb_core::{ClusterId, service::Machine};
-use iosdb_gateway::database::{Database, DatabaseError, MAGIC_END, State, Wal, is_database};
+use iosdb_gateway::database::{Database, DatabaseError, Inventory, MAGIC_END, State, Wal, is_database};
 use iosdb_store::Store;
 use rustix::fs::OFlags;
 use std::{
     fs::{File, TryLockError},
-    io::{BufReader, Cursor, Read, Seek},
+    io::{self, BufReader, Cursor, Read, Seek},
     os::unix::fs::FileExt,
     path::Path,
 };
@@ -25,26 +26,59 @@ const STREAM_BYTES_MAX: u64 = 8 << 30;
 
 /// Reads the state from `content`, the decoded content of `file`. Returns the state, and the size of the content.
 pub(crate) fn read(file: &Location, content: impl Read, empty: Machine<Store>) -> Result<(State, u64), BackupError> {
-    if let Location::Local(path) = file
-        && path.is_file()
-        && !file.is_standard_stream()
-    {
-        let plain = open_file(path, OFlags::RDONLY).map_err(file.error("read"))?;
-        let mut start = [0; MAGIC_END];
-        if plain.read_exact_at(&mut start, 0).is_ok() && is_database(&start) {
-            let plain = lock(file, plain)?;
-            let bytes = plain.metadata().map_err(file.error("read"))?.len();
-            let member =
-                path.ancestors().nth(2).filter(|member| path.ends_with(DATABASE) && member.join("wal").exists());
-            return Ok((load(file, plain, member, empty)?, bytes));
-        }
+    if let Some(plain) = open_plain(file)? {
+        let bytes = plain.metadata().map_err(file.error("read"))?.len();
+        let state = open_verified(file, plain, member_directory(file))?.state(empty);
+        return Ok((state.map_err(database_error(file))?, bytes));
     }
     let mut buffer = Vec::new();
     let bytes = content.take(STREAM_BYTES_MAX).read_to_end(&mut buffer).map_err(file.read_error())? as u64;
     if bytes == STREAM_BYTES_MAX {
         return Err(file.defect_error(Defect::StreamTooLong));
     }
-    Ok((load(file, Cursor::new(buffer), None, empty)?, bytes))
+    let state = open_verified(file, Cursor::new(buffer), None)?.state(empty);
+    Ok((state.map_err(database_error(file))?, bytes))
+}
+
+/// Measures a snapshot without holding its data in memory. If it is piped or compressed, it is first copied to a file
+/// from `create_temporary`.
+pub fn inventory(file: &Location, create_temporary: fn() -> io::Result<File>) -> Result<Inventory, BackupError> {
+    if file.is_directory() {
+        return Err(file.defect_error(Defect::NotOfEtcd));
+    }
+    if let Some(plain) = open_plain(file)? {
+        return open_verified(file, plain, member_directory(file))?.inventory().map_err(database_error(file));
+    }
+    let mut content = input::open(file, &Decryption::default())?;
+    let mut start = Vec::new();
+    content.by_ref().take(MAGIC_END as u64).read_to_end(&mut start).map_err(file.read_error())?;
+    if !is_database(&start) {
+        return Err(file.defect_error(Defect::NotOfEtcd));
+    }
+    let mut copy = create_temporary().map_err(file.error("copy to TMPDIR"))?;
+    io::copy(&mut start.as_slice().chain(content), &mut copy).map_err(file.error("copy to TMPDIR"))?;
+    open_verified(file, copy, None)?.inventory().map_err(database_error(file))
+}
+
+/// Opens and locks `file` if it is a local database that is neither compressed nor encrypted.
+fn open_plain(file: &Location) -> Result<Option<File>, BackupError> {
+    let Location::Local(path) = file else { return Ok(None) };
+    if !path.is_file() || file.is_standard_stream() {
+        return Ok(None);
+    }
+    let plain = open_file(path, OFlags::RDONLY).map_err(file.error("read"))?;
+    let mut start = [0; MAGIC_END];
+    if plain.read_exact_at(&mut start, 0).is_ok() && is_database(&start) {
+        lock(file, plain).map(Some)
+    } else {
+        Ok(None)
+    }
+}
+
+/// The directory `member`, if `file` is the database in a data directory with a WAL.
+fn member_directory(file: &Location) -> Option<&Path> {
+    let Location::Local(path) = file else { return None };
+    path.ancestors().nth(2).filter(|member| path.ends_with(DATABASE) && member.join("wal").exists())
 }
 
 /// Takes a shared lock on the database. This fails if etcd has it open, and keeps etcd from opening it afterwards.
@@ -56,12 +90,12 @@ pub fn lock(file: &Location, database: File) -> Result<File, BackupError> {
     }
 }
 
-fn load(
+/// Opens a database that is complete: it has a valid checksum, or it has all writes of the WAL in `member`.
+fn open_verified<F: Read + Seek>(
     file: &Location,
-    content: impl Read + Seek,
+    content: F,
     member: Option<&Path>,
-    empty: Machine<Store>,
-) -> Result<State, BackupError> {
+) -> Result<Database<F>, BackupError> {
     let mut database = Database::open(content).map_err(database_error(file))?;
     if !database.verify().map_err(database_error(file))? {
         let wal = member.map(|member| read_wal(&member.join("wal"))).transpose()?.filter(|wal| wal.last_index > 0);
@@ -71,7 +105,7 @@ fn load(
             return Err(file.defect_error(Defect::BehindWal { applied, logged }));
         }
     }
-    database.state(empty).map_err(database_error(file))
+    Ok(database)
 }
 
 /// If `etcdutl snapshot restore` has created the directory `member`, and no cluster has run on it since, returns the

@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_store::{
     Store,
-    auth::{Allow, AuthRequest, BUILT_IN_ROLES, Permission},
+    auth::{Allow, AuthError, AuthRequest, BUILT_IN_ROLES, Permission},
 };
 use std::{
     collections::BTreeMap,
@@ -51,28 +51,56 @@ impl AuthState {
 
     /// Adds the users and roles to `store`, which must have none yet. Fails if a user or role would not work in Ios.
     pub fn load_into(&self, store: &mut Store) -> Result<(), DatabaseError> {
-        let reject = |kind: &str, name: &str, reason: String| {
-            DatabaseError::Unsupported(format!("change the {kind} {name:?} in etcd first: {reason}"))
-        };
-        let mut load =
-            |kind, name, request| store.load_auth(request).map_err(|error| reject(kind, name, error.to_string()));
-        for (role, permissions) in &self.roles {
-            load("role", role, AuthRequest::AddRole { name: role })?;
-            for Permission { key, end, allow } in permissions {
-                load("role", role, AuthRequest::GrantPermission { role, key, end, allow: *allow })?;
-            }
-        }
-        for (user, Account { password_hash, roles }) in &self.users {
-            let password = password_hash.as_deref();
-            let cost = password.and_then(|hash| hash.strip_prefix("$2")?.split('$').nth(1)?.parse::<u32>().ok());
-            if cost > Some(*BCRYPT_COSTS.end()) {
-                return Err(reject("user", user, format!("its bcrypt cost is above {}", BCRYPT_COSTS.end())));
-            }
-            load("user", user, AuthRequest::AddUser { name: user, password })?;
-            roles.iter().try_for_each(|role| load("user", user, AuthRequest::GrantRole { user, role }))?;
-        }
-        if self.is_enabled { load("user", "root", AuthRequest::Enable) } else { Ok(()) }
+        self.load(store).into_iter().next().map_or(Ok(()), |problem| Err(DatabaseError::Unsupported(problem)))
     }
+
+    /// One message for each user or role that would not work in Ios.
+    pub fn problems(&self) -> Vec<String> {
+        self.load(&mut Store::default())
+    }
+
+    /// Adds as many users and roles to `store` as it accepts. Returns a message for each of the others.
+    fn load(&self, store: &mut Store) -> Vec<String> {
+        let mut problems = Vec::new();
+        let mut report = |kind: &str, name: &str, result: Result<(), String>| {
+            problems.extend(result.err().map(|reason| format!("change the {kind} {name:?} in etcd first: {reason}")));
+        };
+        for (role, permissions) in &self.roles {
+            report("role", role, load_role(store, role, permissions).map_err(|error| error.to_string()));
+        }
+        for (user, account) in &self.users {
+            report("user", user, load_user(store, user, account));
+        }
+        if self.is_enabled {
+            report("user", "root", store.load_auth(AuthRequest::Enable).map_err(|error| error.to_string()));
+        }
+        problems
+    }
+}
+
+fn load_role(store: &mut Store, role: &str, permissions: &[Permission]) -> Result<(), AuthError> {
+    store.load_auth(AuthRequest::AddRole { name: role })?;
+    for Permission { key, end, allow } in permissions {
+        store.load_auth(AuthRequest::GrantPermission { role, key, end, allow: *allow })?;
+    }
+    Ok(())
+}
+
+fn load_user(store: &mut Store, user: &str, Account { password_hash, roles }: &Account) -> Result<(), String> {
+    let password = password_hash.as_deref();
+    store.load_auth(AuthRequest::AddUser { name: user, password }).map_err(|error| error.to_string())?;
+    for role in roles {
+        match store.load_auth(AuthRequest::GrantRole { user, role }) {
+            // If the role is missing, it was rejected, and that has been reported already.
+            Ok(()) | Err(AuthError::RoleNotFound) => {}
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+    let cost = password.and_then(|hash| hash.strip_prefix("$2")?.split('$').nth(1)?.parse::<u32>().ok());
+    if cost > Some(*BCRYPT_COSTS.end()) {
+        return Err(format!("its bcrypt cost is above {}", BCRYPT_COSTS.end()));
+    }
+    Ok(())
 }
 
 /// The permissions of an etcd role. Duplicate ranges are merged, because etcd may list a range twice. Empty keys and

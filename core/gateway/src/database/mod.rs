@@ -8,6 +8,7 @@
 //! | `meta` | `finishedCompactRev`, `scheduledCompactRev`, `consistent_index`, `storageVersion` | a revision, a log index or a version |
 //! | `auth` | `authEnabled`, `authRevision` | a byte, a number |
 //! | `authUsers`, `authRoles` | a name | `User`, `Role` |
+//! | `members`, `alarm`, `cluster` | an id; an `AlarmMember`; `clusterVersion` | JSON; nothing; a version |
 //! | `iosHead` | `head`, `digest` | the first line of a [backup](iosdb_store::files::backup); a [`Digest`] |
 //! | `iosParts` | a counter | that backup's parts, except for its entries |
 //! | `iosKeys` | a counter | the [`Provenance`](iosdb_store::Provenance) of the entries |
@@ -17,12 +18,14 @@
 
 mod access;
 mod bolt;
+mod inventory;
 mod reader;
 mod wal;
 mod writer;
 
 pub use access::{Account, AuthState};
 pub use bolt::{MAGIC_END, is_database};
+pub use inventory::{Inventory, LargestEntry};
 pub use reader::{Database, State};
 pub use wal::Wal;
 pub use writer::{Layout, Writer};

@@ -20,7 +20,7 @@ use std::{
     io::{Read, Seek, SeekFrom},
 };
 
-pub struct Database<F>(Reader<F>);
+pub struct Database<F>(pub(super) Reader<F>);
 
 pub struct State {
     pub machine: Machine<Store>,
@@ -139,10 +139,22 @@ impl<F: Read + Seek> Database<F> {
 
     /// The current revision, and the latest row of every key that is not deleted.
     fn keys(&mut self) -> Result<(Revision, BTreeMap<Bytes, KeyValue>), DatabaseError> {
+        let mut keys = BTreeMap::new();
+        let revision = self.scan_changes(|row, is_deletion| {
+            if is_deletion {
+                keys.remove(&row.key);
+            } else {
+                keys.insert(row.key.clone(), row);
+            }
+        })?;
+        Ok((revision, keys))
+    }
+
+    /// Visits all changes of keys, oldest first, and says of each whether it is a deletion. Returns the revision.
+    pub(super) fn scan_changes(&mut self, mut visit: impl FnMut(KeyValue, bool)) -> Result<Revision, DatabaseError> {
         // A compaction may have removed the newest rows, so the revision is at least that of the last compaction.
         let [finished, scheduled] = COMPACTIONS.map(|key| self.meta_number(key));
         let mut revision = finished?.max(scheduled?).max(1);
-        let mut keys = BTreeMap::new();
         let exists = self.0.scan(KEYS, &mut |position, value| {
             revision = revision.max(decode_number(position)?);
             let row: KeyValue = decode(value)?;
@@ -150,13 +162,13 @@ impl<F: Read + Seek> Database<F> {
             match position.get(17..) {
                 // `etcdutl snapshot restore --bump-revision` leaves such an empty row.
                 Some(b"") if value.is_empty() => {}
-                Some(b"") => drop(keys.insert(row.key.clone(), row)),
-                Some(b"t") => drop(keys.remove(&row.key)),
+                Some(b"") => visit(row, false),
+                Some(b"t") => visit(row, true),
                 _ => return Err(INVALID_RECORD),
             }
             Ok(())
         })?;
-        exists.then_some((Revision(revision), keys)).ok_or(DatabaseError::Corrupted("it lacks etcd's bucket of keys"))
+        exists.then_some(Revision(revision)).ok_or(DatabaseError::Corrupted("it lacks etcd's bucket of keys"))
     }
 
     fn meta_number(&mut self, key: &[u8]) -> Result<u64, DatabaseError> {
