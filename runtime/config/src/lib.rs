@@ -24,7 +24,7 @@ mod warnings;
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
 pub use members::{InvalidMember, Listen, MemberConfig};
-pub use memory::{BudgetExceeded, Reservations, StoreLimits, container_budget};
+pub use memory::{BudgetExceeded, MEMORY_MIN, Reservations, StoreLimits};
 pub use settings::{InvalidChange, changeable_keys, cluster_values, parse_change};
 pub use spelling::closest_name;
 pub use store_settings::{BCRYPT_COSTS, EtcdVersion};

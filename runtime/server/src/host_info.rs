@@ -245,7 +245,7 @@ fn process_bytes(name: &str) -> u64 {
 }
 
 /// The resident memory of this process that the system cannot reclaim. Zero if the system does not report it.
-pub(crate) fn anonymous_bytes() -> u64 {
+pub fn anonymous_bytes() -> u64 {
     process_bytes("RssAnon:")
 }
 

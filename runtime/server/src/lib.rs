@@ -59,7 +59,7 @@ pub use cluster_query::NoReplyReason;
 pub use directory::{Directory, DirectoryError, DirectoryState, GuardedPath, MemberDirectory, Owner};
 pub use disk::{Files, Persistence};
 pub use event_loop::ExitReason;
-pub use host_info::{has_container_memory_limit, memory_limit};
+pub use host_info::{anonymous_bytes, has_container_memory_limit, memory_limit};
 pub use iosdb_core::member_id;
 pub use iosdb_net::Port;
 pub use leaders::Leaders;

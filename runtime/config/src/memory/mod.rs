@@ -9,6 +9,7 @@
 
 mod account;
 mod capacity;
+mod sizing;
 
 pub use account::BudgetExceeded;
 
@@ -100,7 +101,7 @@ fn machine_budget(memory: u64) -> u64 {
 }
 
 /// The default budget in a container with this memory limit.
-pub fn container_budget(limit: u64) -> u64 {
+fn container_budget(limit: u64) -> u64 {
     let headroom = CONTAINER_HEADROOM_BYTES + limit / CONTAINER_HEADROOM_DIVISOR;
     limit.saturating_sub(headroom).clamp(machine_budget(limit), MEMORY_MAX)
 }
@@ -113,6 +114,11 @@ impl ClusterFile {
             None if has_container_memory_limit() => container_budget(memory_limit()),
             None => machine_budget(memory_limit()),
         }
+    }
+
+    /// The budget that a machine or container with `limit` bytes of memory has at least, unless `memory` is set.
+    pub fn default_memory_budget(limit: u64) -> u64 {
+        machine_budget(limit)
     }
 
     fn budgets(&self) -> Budgets {

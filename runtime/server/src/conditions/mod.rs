@@ -25,7 +25,7 @@ pub(crate) const SLOW_SYNC: Nanos = Nanos::millis(25);
 /// A disk without progress for this long has stalled.
 pub(crate) const STALL_TIMEOUT: Nanos = Nanos::secs(10);
 /// The percentage of a limit above which a warning begins.
-const WARN_PERCENT: u64 = 80;
+pub const WARN_PERCENT: u64 = 80;
 /// This many unplanned elections in ten minutes cause a warning. A healthy cluster elects only after a failure.
 const MANY_ELECTIONS_MIN: u64 = 5;
 /// A disk is nearly full if its free space is below both this many bytes and a tenth of the disk's size.

@@ -6,9 +6,17 @@
 
 use super::{Directory, DirectoryError, SPACE, unusable_error};
 use iosdb_core::ReadDisk;
-use std::io;
+use std::{io, path::Path};
 
 impl Directory {
+    /// The space that [`Self::measure_space`] would find in a new data directory at `path`, which need not exist.
+    /// Changes nothing. Returns `None` if the space is unknown.
+    pub fn free_space(path: &Path) -> Option<u64> {
+        let path = std::path::absolute(path).ok()?;
+        let stats = path.ancestors().find_map(|directory| rustix::fs::statvfs(directory).ok())?;
+        (stats.f_blocks > 0).then(|| round_down(stats.f_bavail.saturating_mul(stats.f_frsize)))
+    }
+
     /// Returns the space in bytes, and records it for later startups. Returns `None` if the file system reports no
     /// size.
     pub fn measure_space(&mut self) -> Result<Option<u64>, DirectoryError> {

@@ -16,7 +16,7 @@ use iosdb_core::{
     lifecycle::{Contents, Intent, Metadata, StartRejection, Startup, Step, TakeoverRejection},
     message::Handshake,
     recover::identity_in,
-    service::{Machine, Service},
+    service::{Costs, Machine, Service},
 };
 use iosdb_net::{BoundSocket, clock::unix_ns, names::is_loopback, tls::Certificates};
 use std::{path::Path, time::Duration};
@@ -147,7 +147,14 @@ impl<P: ServerBinary> Driver<'_, P> {
             }),
             Step::Restore(metadata) => {
                 let replaces = if contents == Contents::Backup { self.found } else { DirectoryState::Nothing };
-                install::restoration(*node, configuration, self.binary.backup(&config)?, RestoredLeases::Keep)
+                let state = self.binary.backup(&config)?;
+                let bytes = state.service().size();
+                if let Some(quota) =
+                    options.capacity.map(|capacity| capacity.quota_bytes).filter(|quota| bytes > *quota)
+                {
+                    tracing::warn!(bytes, quota, "the restored state exceeds the quota, so it cannot grow");
+                }
+                install::restoration(*node, configuration, state, RestoredLeases::Keep)
                     .and_then(|restoration| install::install_state(data, replaces, &complete(metadata), restoration))
             }
             Step::Join(metadata) => match self.find_join_target(&contents)? {

@@ -42,7 +42,18 @@ impl Flags {
 
     /// The configuration of the member `id` of `cluster`, apart from its [`Flags::ports`].
     pub fn cluster_file(&self, id: NodeId, cluster: &InitialCluster) -> Result<ClusterFile, ConfigError> {
+        self.cluster_file_with_budget(id, cluster, None)
+    }
+
+    /// Like [`Flags::cluster_file`]. If `budget` is set, it replaces the memory budget of this machine.
+    pub fn cluster_file_with_budget(
+        &self,
+        id: NodeId,
+        cluster: &InitialCluster,
+        budget: Option<u64>,
+    ) -> Result<ClusterFile, ConfigError> {
         let mut file = self.settings()?;
+        file.memory = budget.or(file.memory);
         let spec =
             ConfigurationSpec { members: cluster.0.keys().copied().collect(), ..file.configuration.spec().clone() };
         file.configuration = Configuration::new(spec).map_err(|reason| self.error("initial-cluster", reason))?;
