@@ -49,7 +49,7 @@ impl Etcd {
     }
 
     /// Like [`Etcd::start`], but with TLS. Clients need a certificate too.
-    fn start_with_tls(address: Ipv4Addr, directory: &Path) -> Self {
+    pub fn start_with_tls(address: Ipv4Addr, directory: &Path) -> Self {
         write_certificates(directory, vec![address.to_string()]);
         let file = |name: &str| directory.join(name).display().to_string();
         let tls_options = [("--cacert", "ca"), ("--cert", "cert"), ("--key", "key")];

@@ -31,6 +31,7 @@ mod network;
 mod ownership;
 mod pages;
 mod power_loss;
+mod preflight;
 mod prometheus;
 mod prototype_walkthrough;
 mod readme;

@@ -17,7 +17,9 @@ mod kv_commands;
 mod monitoring;
 pub mod options;
 mod package;
+mod preflight;
 mod process;
+mod quota;
 mod repl;
 mod security;
 mod server;
@@ -66,6 +68,9 @@ pub fn main() -> ExitCode {
 
 fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, CommandError> {
     let is_serve = matches!(command, Some(Command::Serve(_)));
+    if is_serve {
+        allocator::avoid_huge_pages();
+    }
     if is_serve || matches!(command, Some(Command::Dev(_))) {
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
     }
@@ -102,6 +107,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Doctor { security: true } => security_checks::run(&global),
         Command::Backup(arguments) => backup::run(&global, &arguments),
         Command::Restore(arguments) => backup::restore(&global, &arguments),
+        Command::Preflight(arguments) => preflight::run(&global, &arguments),
         Command::Recover(command) => recover::run(&global, &command),
         Command::Transfer { to } => transfer::run(&global, to),
         Command::Cluster(command) => cluster::run(&global, &command),
@@ -156,7 +162,7 @@ fn start_tls(global: &mut Global, command: &mut Option<Command>) -> Result<(), C
         Some(Command::Bench(_)) if bench::local::needs_temporary_cluster(global) => return Ok(()),
         // These commands connect to no cluster, so they must work even if the TLS variables point to missing files.
         Some(Command::Dev(_) | Command::Init(_) | Command::Config(_) | Command::Internal(_)) => return Ok(()),
-        Some(Command::Tls(_) | Command::Completion { .. } | Command::Version) => return Ok(()),
+        Some(Command::Tls(_) | Command::Preflight(_) | Command::Completion { .. } | Command::Version) => return Ok(()),
         _ => None,
     };
     global.tls.strip_schemes(global.endpoints.iter_mut().chain(join))?;

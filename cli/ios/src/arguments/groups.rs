@@ -14,7 +14,7 @@ pub(super) const COMMAND_GROUPS: [(&str, &[&str]); 10] = [
         "Monitor and diagnose",
         &["status", "health", "doctor", "events", "ui", "top", "clients", "du", "inspect", "fsck"],
     ),
-    ("Back up, restore and migrate", &["backup", "restore", "recover", "export", "import"]),
+    ("Back up, restore and migrate", &["backup", "restore", "recover", "preflight", "export", "import"]),
     ("Plan and measure", &["quorum", "bench"]),
     ("Other commands", &["completion", "version"]),
 ];

@@ -21,6 +21,7 @@ use crate::{
         ENV_PREFIX, Format, GLOBAL_HEADING, Global, MemberArguments, Serve, ios_variable_names, parse_node_id,
         parse_positive_duration, with_global_options_once, without_empty_variable,
     },
+    preflight::Preflight,
     process::output,
     security::{certificates::Certificates, users::UsersCommand},
     server::{config::Config, dev::Dev},
@@ -266,6 +267,16 @@ pub enum Command {
     #[command(before_help = "Examples:\n  ios restore ios.backup --id 0 --config ios.toml --data /var/lib/ios\n  \
                              ios restore s3://bucket/ios --at 2026-12-28T11:40Z --id 0")]
     Restore(Restore),
+    /// Check whether Ios can take over from an etcd, before a migration
+    ///
+    /// Shows the memory and the disk space that each member needs, and every limit or unsupported feature that applies.
+    /// Nothing is changed, and the data need not fit into the memory of this machine. A running etcd sends one
+    /// snapshot, as for a backup, for which TMPDIR or /var/tmp needs room. The exit code is 0 if Ios can take over, and
+    /// 8 if something has to be changed first.
+    #[command(before_help = "Examples:\n  ios preflight --etcd http://10.0.0.7:2379\n  \
+                             ios preflight etcd.db --memory 2GiB --disk 20GiB\n  \
+                             ios preflight etcd.db -- --config-file /etc/etcd/etcd.yaml")]
+    Preflight(Preflight),
     /// Make a new cluster from the disks that are left when a quorum is lost for good
     ///
     /// It also saves the writes of a member in quarantine, while the others run. Stop it, run `build` on its
@@ -357,6 +368,7 @@ impl Command {
                 | Command::Tls(_)
                 | Internal(_)
                 | Restore(_)
+                | Command::Preflight(_)
                 | Config(_)
                 | Inspect { .. }
                 | Fsck { .. }

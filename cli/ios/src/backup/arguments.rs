@@ -85,6 +85,10 @@ pub struct Restore {
     /// member/etcd-snap.old.1 and member/etcd-wal.old.1
     #[arg(long, requires = "data", conflicts_with = "drop_leases")]
     pub for_etcd: bool,
+    /// Restore even if the data exceeds the quota that the memory, the disk and the settings of this machine give. The
+    /// cluster then rejects writes that add data, until enough keys are deleted
+    #[arg(long, env = crate::quota::IGNORE_VARIABLE)]
+    pub ignore_quota: bool,
 }
 
 #[derive(Args, Clone, Debug, Default)]

@@ -6,6 +6,7 @@ use crate::{
     exit::{CommandError, Exit},
     options::Global,
     process::output::print_notice,
+    quota::RestoreCheck,
     server::{
         etcd_data,
         serve::{data_directory, member_id, occupied_hint, report_owner},
@@ -13,10 +14,10 @@ use crate::{
 };
 use iosdb_admin::{package, serve_command::ServeCommand};
 use iosdb_backup::{
-    Location, etcd,
+    Archive, Location, etcd,
     file::{Backup, BackupCounts},
 };
-use iosdb_config::Listen;
+use iosdb_config::{ClusterFile, Listen};
 use iosdb_core::{
     backup::{Origin, RestoredLeases},
     service::Permissions,
@@ -40,11 +41,11 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let data = data_directory(&arguments.member, id);
     let mut archive = arguments.identity.open(&arguments.file)?;
     archive.configuration = config.configuration.clone();
-    let Backup { file, head, mut state, .. } = archive.state_at(arguments.at.map(Into::into))?;
+    let policy = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
+    let Backup { file, head, mut state, .. } = load_within_quota(&archive, arguments, &config, &data, policy)?;
     state.service_mut().add_ancestor(head.cluster);
     let BackupCounts { keys, leases, leased_keys } = BackupCounts::of(&state);
     let source = describe_backup_origin(&file, &head, state.service().auth_status().is_enabled);
-    let policy = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
     // The check whether the member is running must come before the data is written, because a member that waits for its
     // data directory briefly closes its ports when the data appears.
     let address = config.member(id).expect("checked by `member_id`").client_listen_address();
@@ -121,6 +122,22 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     Ok(Exit::Ok)
 }
 
+/// Reads the state to restore, and checks that it fits into the quota of a member on this machine.
+fn load_within_quota(
+    archive: &Archive,
+    arguments: &Restore,
+    file: &ClusterFile,
+    data: &Path,
+    leases: RestoredLeases,
+) -> Result<Backup, CommandError> {
+    let check = RestoreCheck { file, data, ignores_quota: arguments.ignore_quota, override_hint: "add --ignore-quota" };
+    let backup = check.guard_memory(|| archive.state_at(arguments.at.map(Into::into)))?;
+    if let Some(warning) = check.check(backup.state.service(), leases)? {
+        print_notice(format_args!("warning: {warning}"));
+    }
+    Ok(backup)
+}
+
 fn restore_write_error(error: ServerError, global: &Global, data: &Path) -> CommandError {
     let hint = occupied_hint(&error, global, data);
     if hint.is_none() && !matches!(error, ServerError::Directory(DirectoryError::Formatted(_))) {
@@ -134,7 +151,8 @@ fn restore_write_error(error: ServerError, global: &Global, data: &Path) -> Comm
 
 fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandError> {
     let archive = arguments.identity.open(&arguments.file)?;
-    let backup = archive.state_at(arguments.at.map(Into::into))?;
+    // The flags of the member are not known yet. `ios etcd` checks again with them.
+    let backup = load_within_quota(&archive, arguments, &ClusterFile::built_in()?, data, RestoredLeases::Keep)?;
     let BackupCounts { keys, leases, .. } = BackupCounts::of(&backup.state);
     let revision = backup.head.revision;
     let source = describe_backup_origin(&backup.file, &backup.head, backup.state.service().auth_status().is_enabled);

@@ -278,7 +278,7 @@ fn parse_lease(text: &str) -> Result<LeaseId, String> {
     text.parse().map_err(|_| "the id of a lease is a hexadecimal number, as `ios lease grant` prints it".to_owned())
 }
 
-/// The etcd cluster that `ios import` copies from, or that `ios export` copies to.
+/// The etcd cluster that `ios import` copies from, that `ios export` copies to, or that `ios preflight` checks.
 #[derive(Args, Clone, Debug)]
 pub struct Etcd {
     /// The address of the etcd, in place of a file

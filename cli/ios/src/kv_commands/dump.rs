@@ -9,6 +9,7 @@ use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global, client_tls::tls},
     process::output::{format_table, print_bytes, print_line, print_notice},
+    quota,
 };
 use iosdb_client::{OperationResult, Store, StoreError, driver::find_cluster};
 use iosdb_core::{ClusterId, LeaseId, Nanos, Revision};
@@ -149,6 +150,13 @@ struct ExportEntry {
     key: Vec<u8>,
     value: Vec<u8>,
     lease: Option<(LeaseId, Nanos)>,
+}
+
+impl ExportEntry {
+    /// What this entry counts against the quota.
+    fn state_bytes(&self) -> u64 {
+        iosdb_store::Store::entry_bytes(self.key.len() + self.value.len(), self.lease.is_some())
+    }
 }
 
 /// Decodes bytes that are given either as text or in hexadecimal.
@@ -360,10 +368,12 @@ pub fn import(
     let file = open_seekable(path)?;
     let mut reader = ExportReader::open(&file, path, scope).map_err(with_nothing_written_note)?;
     let mut longest = 0;
+    let mut file_bytes = 0;
     let mut file_leases = BTreeSet::new();
-    while let Some(ExportEntry { key, value, lease }) = reader.next().map_err(with_nothing_written_note)? {
-        file_leases.extend(lease.map(|(lease, _)| lease));
-        longest = longest.max(key.len()).max(value.len());
+    while let Some(entry) = reader.next().map_err(with_nothing_written_note)? {
+        file_leases.extend(entry.lease.map(|(lease, _)| lease));
+        longest = longest.max(entry.key.len()).max(entry.value.len());
+        file_bytes += entry.state_bytes();
     }
     if longest > ALWAYS_ACCEPTED_BYTES {
         // Probe the member's `max_request_bytes` before writing anything. The limit applies to keys as well as values,
@@ -373,6 +383,13 @@ pub fn import(
         store.get(key).map_err(|error| with_nothing_written_note(error.into()))?;
     }
     let total = reader.keys;
+    file_bytes += file_leases.len() as u64 * iosdb_store::Store::LEASE_BYTES;
+    if let Some(current) = quota::query_utilization(global).filter(|current| current.used + file_bytes > current.limit)
+    {
+        let mut reader = ExportReader::open(&file, path, scope)?;
+        let replaced = replaced_bytes(store, &mut reader, replace).map_err(with_nothing_written_note)?;
+        quota::check_import(current, (current.used + file_bytes).saturating_sub(replaced))?;
+    }
 
     let mut reader = ExportReader::open(&file, path, scope)?;
     let revision = raise_revision(store, reader.header.revision, scope).map_err(with_nothing_written_note)?;
@@ -426,6 +443,30 @@ pub fn import(
         }
     }
     Ok(Exit::Ok)
+}
+
+/// By how many bytes the state after an import is smaller than the present state plus the whole file. Those are the
+/// keys that are overwritten or deleted, and the entries of the file that are skipped because their key has a lease.
+fn replaced_bytes(store: &Store, reader: &mut ExportReader<'_>, replace: bool) -> Result<u64, CommandError> {
+    let prefix = reader.header.prefix.clone();
+    let mut next_in_file = reader.next()?;
+    let mut bytes = 0;
+    let mut leases = BTreeSet::new();
+    for page in store.range(&prefix).pages(Part::Entries) {
+        for (key, value) in page?.entries {
+            while next_in_file.as_ref().is_some_and(|entry| entry.key < key) {
+                next_in_file = reader.next()?;
+            }
+            let in_file = next_in_file.as_ref().filter(|entry| entry.key == key);
+            if value.lease != LeaseId::NONE {
+                bytes += in_file.map_or(0, ExportEntry::state_bytes);
+                leases.extend(in_file.and_then(|entry| entry.lease).map(|(lease, _)| lease));
+            } else if replace || in_file.is_some() {
+                bytes += iosdb_store::Store::entry_bytes(key.len() + value.bytes.len(), false);
+            }
+        }
+    }
+    Ok(bytes + leases.len() as u64 * iosdb_store::Store::LEASE_BYTES)
 }
 
 /// Returns those of `leases` that still exist.

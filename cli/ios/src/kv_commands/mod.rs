@@ -5,7 +5,7 @@ pub mod arguments;
 mod diff;
 mod delete;
 mod dump;
-mod etcd;
+pub mod etcd;
 mod exec;
 mod history;
 mod leases;

@@ -3,14 +3,17 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{format_duration, format_table, print_bytes, print_line},
+    process::output::{format_duration, format_size, format_table, print_bytes, print_line},
 };
 use iosdb_admin::{
     diagnosis::{Diagnostic, diagnose, last_resorts_section, merge_cluster_wide},
     doctor::last_resorts_to_json,
     members::{PolledMember, is_embedded, placement, query_all, statuses},
 };
-use iosdb_core::{Index, Placement, message::Report};
+use iosdb_core::{
+    Index, Placement,
+    message::{Report, Usage},
+};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
@@ -39,7 +42,7 @@ pub fn exit_code_of(members: &[PolledMember], diagnostics: &[Diagnostic]) -> Exi
     }
 }
 
-const HEADING: [&str; 14] = [
+const HEADING: [&str; 17] = [
     "NODE",
     "ADDRESS",
     "ROLE",
@@ -54,6 +57,9 @@ const HEADING: [&str; 14] = [
     "STATE HASH",
     "SYNC P99",
     "VERSION",
+    "DATA",
+    "QUOTA",
+    "HISTORY",
 ];
 /// Number of table columns that fit an 80-character terminal.
 const NARROW_COLUMN_COUNT: usize = 8;
@@ -104,11 +110,24 @@ impl StatusReport<'_> {
             }));
         }
         let mut text = format_table(&heading, &rows);
+        if column_count < HEADING.len() {
+            text.extend(self.memory_line());
+        }
         self.problems().for_each(|diagnostic| text += &format!("\n{}\n", diagnostic.to_paragraph(self.members)));
         if let Some(last_resorts) = last_resorts_section(&Vec::from_iter(self.problems()), self.members) {
             text += &format!("\n{last_resorts}\n");
         }
         text
+    }
+
+    /// The memory of the data and of its history, at the member that has applied the most. The narrow table has no room
+    /// for these columns.
+    fn memory_line(&self) -> Option<String> {
+        let reports = self.members.iter().filter_map(|member| member.response.as_ref().ok());
+        let usage = &reports.max_by_key(|report| report.status.applied)?.usage;
+        let [data, history] = [usage.state.used, usage.history.used].map(format_size);
+        (usage.state.used + usage.history.used > 0)
+            .then(|| format!("\nmemory: data {data} (quota {}), history {history}\n", format_quota(usage)))
     }
 
     /// How far a member's `applied` index is behind the highest commit index that any member reports.
@@ -121,7 +140,7 @@ impl StatusReport<'_> {
     }
 
     fn row(&self, member: &PolledMember) -> Vec<String> {
-        let Ok(Report { status, host, .. }) = &member.response else {
+        let Ok(Report { status, host, usage, .. }) = &member.response else {
             let mut cells = vec![member.name(), member.endpoint.clone()];
             cells.resize(HEADING.len(), "?".to_owned());
             return cells;
@@ -141,6 +160,9 @@ impl StatusReport<'_> {
             format!("{:016x}", status.state_hash),
             format_duration(host.sync_p99),
             host.version.clone(),
+            format_size(usage.state.used),
+            format_quota(usage),
+            format_size(usage.history.used),
         ]
     }
 
@@ -185,7 +207,7 @@ impl StatusReport<'_> {
         Value::from_iter(self.members.iter().enumerate().map(member_to_json))
     }
 
-    fn report_to_json(&self, Report { status, host, service_versions: program, .. }: &Report) -> Value {
+    fn report_to_json(&self, Report { status, host, usage, service_versions: program, .. }: &Report) -> Value {
         json!({
             "node": status.node.0,
             "incarnation": status.incarnation.0,
@@ -202,6 +224,9 @@ impl StatusReport<'_> {
             "revision": status.revision.0,
             "state_hash": format!("{:016x}", status.state_hash),
             "sessions": status.sessions,
+            "state_bytes": usage.state.used,
+            "quota_bytes": Some(usage.state.limit).filter(|quota| *quota > 0),
+            "history_bytes": usage.history.used,
             "log_time_ns": status.log_time.0,
             "entries_to_repair": status.unreadable_entries,
             "log_incomplete": status.log_incomplete,
@@ -212,6 +237,10 @@ impl StatusReport<'_> {
             "cluster_program": program.map(|(_, cluster)| cluster),
         })
     }
+}
+
+fn format_quota(usage: &Usage) -> String {
+    if usage.state.limit == 0 { "none".to_owned() } else { format_size(usage.state.limit) }
 }
 
 /// For a member that is embedded in another program: the version of that program, and the version that the cluster

@@ -1,4 +1,4 @@
-//! The memory allocator (mimalloc), set to keep free memory for ten seconds.
+//! The memory allocator (mimalloc), set to keep free memory for ten seconds. Only a large member uses huge pages.
 //!
 //! Under load a member's log grows until a snapshot replaces most of it. The freed memory is needed again within
 //! seconds. By default mimalloc returns part of it to the system in the meantime, and the system must clear each page
@@ -7,11 +7,20 @@
 //!
 //! mimalloc purges (returns free memory to the system) only during allocator calls. So a background thread triggers
 //! the purge. Without that thread, an idle member would keep free memory forever, for example after a compaction.
+//!
+//! mimalloc asks for transparent huge pages, which make a large heap faster. However, a single byte in use keeps a
+//! whole page of 2 MiB resident, and each thread and each size of block touches other pages. That costs about 35 MiB,
+//! which is more than all the data of a small cluster. So a member starts without huge pages, and the same background
+//! thread enables them once the member has grown. Under heavy load that takes a few seconds.
 
 #![expect(unsafe_code, reason = "the allocator is controlled by functions in C")]
 
 use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t, mi_thread_init};
-use std::{ffi::c_long, time::Duration};
+use std::{
+    ffi::c_long,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -25,6 +34,11 @@ const PURGE_DELAY_MS: c_long = 10_000;
 pub const SMALL_BUDGET_BYTES: u64 = 1 << 30;
 const SHORT_PURGE_DELAY_MS: c_long = 100;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+/// A member that uses more memory than this gets huge pages.
+const HUGE_PAGES_FROM_BYTES: u64 = 128 << 20;
+
+/// Whether huge pages are disabled only until this process reaches [`HUGE_PAGES_FROM_BYTES`].
+static AWAITS_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
 
 /// Keeps freed memory for [`PURGE_DELAY_MS`]. The environment variable `MIMALLOC_PURGE_DELAY` takes precedence.
 pub fn keep_free_memory() {
@@ -32,9 +46,29 @@ pub fn keep_free_memory() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
 }
 
-/// Keeps freed memory for only [`SHORT_PURGE_DELAY_MS`]. Also disables huge pages, because a single byte in use keeps a
-/// whole page of 2 MiB resident.
+/// Disables huge pages while this process is small. Only a member may call this, because child processes inherit the
+/// setting. If the operator has disabled huge pages, they stay disabled.
+pub fn avoid_huge_pages() {
+    #[cfg(target_os = "linux")]
+    if rustix::thread::transparent_huge_pages_are_disabled() == Ok(false) {
+        AWAITS_HUGE_PAGES.store(rustix::thread::disable_transparent_huge_pages(true).is_ok(), Ordering::Relaxed);
+    }
+}
+
+fn enable_huge_pages_if_large() {
+    if AWAITS_HUGE_PAGES.load(Ordering::Relaxed) && iosdb_server::anonymous_bytes() > HUGE_PAGES_FROM_BYTES {
+        AWAITS_HUGE_PAGES.store(false, Ordering::Relaxed);
+        #[cfg(target_os = "linux")]
+        if let Err(error) = rustix::thread::disable_transparent_huge_pages(false) {
+            tracing::warn!(%error, "huge pages stay disabled, so this member may be slower");
+        }
+    }
+}
+
+/// Keeps freed memory for only [`SHORT_PURGE_DELAY_MS`], and never uses huge pages. This must be called before
+/// [`run_purge_loop`] starts.
 pub fn keep_free_memory_briefly() {
+    AWAITS_HUGE_PAGES.store(false, Ordering::Relaxed);
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::warn!(%error, "huge pages stay enabled, so this member may need more memory");
@@ -44,7 +78,7 @@ pub fn keep_free_memory_briefly() {
 }
 
 /// Loops forever, and gives memory back to the system once the memory has been free for the purge delay. It does not
-/// matter which thread freed the memory.
+/// matter which thread freed the memory. Also enables huge pages once the process is large.
 pub fn run_purge_loop() {
     // Without this call, `mi_collect` does nothing on a thread that has never allocated.
     // SAFETY: any thread may call `mi_thread_init`, any number of times.
@@ -54,6 +88,7 @@ pub fn run_purge_loop() {
         std::thread::sleep(PURGE_INTERVAL);
         // SAFETY: any thread may call `mi_collect`, which touches only free memory.
         unsafe { mi_collect(false) };
+        enable_huge_pages_if_large();
     }
 }
 

@@ -121,6 +121,15 @@ pub fn format_table(heading: &[&str], rows: &[Vec<String>]) -> String {
     align_columns(&mut vec![0; heading.len()], &[&[names], rows].concat())
 }
 
+/// A number of bytes, in the largest unit in which it is at least 1.
+pub fn format_size(bytes: u64) -> String {
+    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
+        Some((shift, unit)) => format!("{:.1}{unit}", bytes as f64 / (1_u64 << shift) as f64),
+        None => format!("{bytes}B"),
+    }
+}
+
 /// Rows of left-aligned columns, two spaces apart. Columns are at least `widths` wide; wider cells enlarge `widths`, so
 /// that a table can be printed in several parts.
 pub fn align_columns(widths: &mut [usize], rows: &[Vec<String>]) -> String {

@@ -31,3 +31,14 @@ mod tests {
         assert!(create(&parent.path().join("missing"), "ios-test").is_err());
     }
 }
+
+/// Creates a file without a name, for data that may not fit into memory. Unless `TMPDIR` is set, the file is in
+/// `/var/tmp` if possible, because `/tmp` is often held in memory.
+pub fn large_file() -> std::io::Result<std::fs::File> {
+    if std::env::var_os("TMPDIR").is_none()
+        && let Ok(file) = tempfile::tempfile_in("/var/tmp")
+    {
+        return Ok(file);
+    }
+    tempfile::tempfile()
+}

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::{
     exit::{CommandError, Exit},
-    process::{nonblocking_output, output, signals, systemd},
+    process::{allocator, nonblocking_output, output, signals, systemd},
+    quota::{IGNORE_VARIABLE, RestoreCheck},
 };
 use iosdb_admin::{new_disk::hint, serve_command::describe_etcd};
 use iosdb_config::{ClusterFile, shell_commands::find_listener_command};
@@ -42,15 +43,20 @@ pub fn etcd_flags_if_invoked() -> Option<Vec<OsString>> {
     (Path::new(&arguments.next()?).ends_with("etcd") || arguments.next()? == "etcd").then(|| arguments.collect())
 }
 
-pub fn run(arguments: Vec<OsString>) -> Result<Exit, CommandError> {
-    let text = |argument: OsString| {
-        argument.into_string().map_err(|argument| CommandError::new(Exit::Usage, format!("{argument:?} is not UTF-8")))
-    };
+fn into_text(argument: OsString) -> Result<String, CommandError> {
+    argument.into_string().map_err(|argument| CommandError::new(Exit::Usage, format!("{argument:?} is not UTF-8")))
+}
+
+/// The environment variables that may set flags of etcd.
+pub fn flag_variables() -> Result<Vec<(String, String)>, CommandError> {
     let variables = env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD_"));
-    let variables: Result<Vec<_>, CommandError> =
-        variables.map(|(name, value)| Ok((text(name)?, text(value)?))).collect();
-    let mut variables = variables?;
-    let flags = Flags::read(&arguments.into_iter().map(text).collect::<Result<Vec<_>, _>>()?, &variables)?;
+    variables.map(|(name, value)| Ok((into_text(name)?, into_text(value)?))).collect()
+}
+
+pub fn run(arguments: Vec<OsString>) -> Result<Exit, CommandError> {
+    allocator::avoid_huge_pages();
+    let mut variables = flag_variables()?;
+    let flags = Flags::read(&arguments.into_iter().map(into_text).collect::<Result<Vec<_>, _>>()?, &variables)?;
     if flags.is_enabled("help") || flags.is_enabled("h") {
         output::print_bytes(etcd::help().as_bytes())?;
     } else if flags.is_enabled("version") {
@@ -201,7 +207,15 @@ impl ServerBinary for EtcdBinary<'_> {
     }
 
     fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Store>, CommandError> {
-        BootstrapSource::find(self.0)?.read(&config.configuration)
+        let source = BootstrapSource::find(self.0)?;
+        let (id, cluster) = source.members(self.0)?;
+        let check = RestoreCheck {
+            file: &self.0.cluster_file(id, &cluster)?,
+            data: &config.data,
+            ignores_quota: env::var_os(IGNORE_VARIABLE).is_some_and(|value| value == "true"),
+            override_hint: &format!("start once with {IGNORE_VARIABLE}=true"),
+        };
+        source.read(&config.configuration, &check)
     }
 
     fn add_ancestor(store: &mut Store, cluster: ClusterId) {

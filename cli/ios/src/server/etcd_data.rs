@@ -2,14 +2,17 @@
 //! itself, at its first start. It finds the state in that directory, either as a backup from `ios restore --for-etcd`,
 //! or as the result of `etcdutl snapshot restore`.
 
-use crate::exit::{CommandError, Exit};
+use crate::{
+    exit::{CommandError, Exit},
+    quota::RestoreCheck,
+};
 use iosdb_backup::{
     Archive, Decryption, Location, Target,
     etcd::{self, DATABASE},
     file::{self, Backup},
 };
 use iosdb_config::shell_commands::quoted;
-use iosdb_core::{Configuration, ConfigurationHistory, NodeId, service::Machine};
+use iosdb_core::{Configuration, ConfigurationHistory, NodeId, backup::RestoredLeases, service::Machine};
 use iosdb_server::{Directory, DirectoryError, DirectoryState, GuardedPath, MemberDirectory};
 use iosdb_store::Store;
 use iosdb_store_server::etcd::{Flags, InitialCluster};
@@ -84,7 +87,8 @@ impl BootstrapSource {
             return Err(usage_error(format!(
                 "{data} holds the data of etcd. To convert it: {copy}ios restore \
                  {data}/{ETCD_MEMBER_DIRECTORY}/{DATABASE} --data {data} --for-etcd\nWith several members, give each \
-                 the same file of `etcdctl snapshot save` instead"
+                 the same file of `etcdctl snapshot save` instead\n\
+                 To see first whether the data fits: ios preflight {data}"
             )));
         };
         // As in etcd, the members are those of the restore. A single one often has etcdutl's default name and URL.
@@ -101,12 +105,20 @@ impl BootstrapSource {
         Ok((id, cluster))
     }
 
-    pub fn read(&self, configuration: &Configuration) -> Result<Machine<Store>, CommandError> {
+    /// Reads the state, unless it fails `check`.
+    pub fn read(
+        &self,
+        configuration: &Configuration,
+        check: &RestoreCheck<'_>,
+    ) -> Result<Machine<Store>, CommandError> {
         let file = &self.file;
         let mut archive =
             Archive::open(file, None, Decryption::default(), Arc::new(|event| tracing::warn!("{event}")))?;
         archive.configuration = configuration.clone();
-        let Backup { head, mut state, .. } = archive.state_at(None)?;
+        let Backup { head, mut state, .. } = check.guard_memory(|| archive.state_at(None))?;
+        if let Some(warning) = check.check(state.service(), RestoredLeases::Keep)? {
+            tracing::warn!("{}", warning.replace('\n', "; "));
+        }
         state.service_mut().add_ancestor(head.cluster);
         let file = file.display();
         let keys = state.service().len();

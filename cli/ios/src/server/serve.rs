@@ -189,10 +189,11 @@ pub(super) fn start(
     stopper: &OnceLock<Stopper>,
     explain: impl FnOnce(ServerError) -> CommandError,
 ) -> Result<Server, CommandError> {
+    // This comes first, so that a large state is loaded into huge pages.
+    spawn_thread("free memory", allocator::run_purge_loop)?;
     let server = Server::start_with_doctor(config, iosdb_store_server::store(reserved), doctor::console_diagnostics)
         .map_err(explain)?;
     stopper.set(server.stopper()).expect("there is one server");
-    spawn_thread("free memory", allocator::run_purge_loop)?;
     Ok(server)
 }
 

@@ -53,6 +53,7 @@ mod one_endpoint;
 mod openapi;
 mod overload;
 mod persistence;
+mod quota_checks;
 mod readme;
 mod recover;
 mod revert;

@@ -65,6 +65,40 @@ fn a_member_stays_within_its_memory_budget_also_after_a_restart() {
 }
 
 #[test]
+fn a_quota_bounds_the_history_of_all_members_and_the_status_shows_its_size() {
+    let mut cluster = Cluster::prepare(3, "");
+    cluster.start_member_with_setup(0, "export IOS_NODE_MAX_STATE_BYTES=8MiB");
+    (1..3).for_each(|id| cluster.start_member(id));
+    let leader = cluster.leader();
+    (0..24).for_each(|_| put(&cluster, leader, 0, MIB));
+    let statuses = || serde_json::from_slice::<Value>(&cluster.command(&["status", "--json"]).output().unwrap().stdout);
+    let is_bounded = |status: &Value| {
+        let history = status["history_bytes"].as_u64().unwrap_or(0) as usize;
+        status["revision"] == 25 && (3 * MIB..6 * MIB).contains(&history)
+    };
+    eventually("the history is compacted", || statuses().unwrap().as_array().unwrap().iter().all(is_bounded));
+    let threshold = || metric(&cluster, 0, "ios_history_compaction_threshold_bytes");
+    eventually("the limit is visible", || (5.9..6.0).contains(&(threshold() / MIB as f64)));
+    assert!(cluster.ios(&["status"]).contains("data 1.0MiB (quota 8.0MiB), history "));
+    let size = call_gateway(&cluster, 0, "maintenance/status", &json!({}))["dbSize"].clone();
+    assert!(size.as_str().unwrap().parse::<usize>().unwrap() < 2 * MIB, "{size}");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_member_uses_huge_pages_only_once_it_is_large() {
+    let cluster = Cluster::start_with_default_segments(1, "[node]\nmemory = \"2GiB\"\n");
+    cluster.leader();
+    let has_huge_pages =
+        |process: &str| std::fs::read_to_string(format!("/proc/{process}/status")).unwrap().contains("THP_enabled:\t1");
+    let member = cluster.pid(0).as_raw_nonzero().to_string();
+    assert!(!has_huge_pages(&member));
+    let client = iosdb_client::Store::new([cluster.client_address(0)], std::time::Duration::from_secs(15)).unwrap();
+    (0..130).for_each(|key| _ = client.put(format!("{key}"), vec![1; MIB]).unwrap());
+    eventually("the member has huge pages if this system has", || has_huge_pages(&member) == has_huge_pages("self"));
+}
+
+#[test]
 fn a_growing_state_gets_its_next_snapshot_only_after_overwrites() {
     let cluster = Cluster::start_with_default_segments(1, "[node]\nmemory = \"1GiB\"\nsnapshot_growth = \"20MiB\"\n");
     cluster.leader();

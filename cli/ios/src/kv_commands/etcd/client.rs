@@ -12,7 +12,7 @@ use iosdb_gateway::{
     messages::{
         etcdserverpb::{
             LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-            RangeResponse, SnapshotResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+            RangeResponse, SnapshotResponse, StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse,
             watch_request::RequestUnion,
         },
         mvccpb::KeyValue,
@@ -22,6 +22,7 @@ use iosdb_net::{
     clock::{Clock, until},
     tls::client_config,
 };
+use iosdb_store::Store;
 use prost::{Message, bytes::Bytes};
 use std::{
     collections::BTreeSet,
@@ -51,8 +52,8 @@ pub struct EtcdClient {
     read_buffer: Vec<u8>,
 }
 
-/// Reads the certificates given on the command line for `url`.
-pub fn load_tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
+/// Reads the certificates given on the command line for `url`. `protocol` is offered by ALPN.
+pub fn load_tls(url: &str, options: &Etcd, protocol: &[u8]) -> Result<Tls, CommandError> {
     let ca_path = match (url.starts_with("https://"), &options.etcd_cacert) {
         (false, None) => return Ok(None),
         (true, Some(path)) => path,
@@ -65,7 +66,7 @@ pub fn load_tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
         }
     };
     let client_identity = options.etcd_cert.as_deref().zip(options.etcd_key.as_deref());
-    let config = client_config(ca_path, client_identity, b"h2")
+    let config = client_config(ca_path, client_identity, protocol)
         .map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     Ok(Some(config.into()))
 }
@@ -115,6 +116,16 @@ impl EtcdClient {
         let request = RangeRequest { key: FIRST_KEY, count_only: true, ..Default::default() };
         let response: RangeResponse = self.call("/etcdserverpb.KV/Range", &request)?;
         Ok(response.header.unwrap_or_default().revision)
+    }
+
+    /// An upper bound on the size that the keys and leases would have in Ios. It is cheap, but it includes the history.
+    pub fn state_bytes_bound(&mut self) -> Result<u64, CallError> {
+        let status: StatusResponse = self.call("/etcdserverpb.Maintenance/Status", &())?;
+        let request = RangeRequest { key: FIRST_KEY, range_end: FIRST_KEY, count_only: true, ..Default::default() };
+        let keys = self.call::<RangeResponse>("/etcdserverpb.KV/Range", &request)?.count.cast_unsigned();
+        let overhead = keys.saturating_mul(Store::entry_bytes(0, true));
+        let lease_bytes = self.leases()?.len() as u64 * Store::LEASE_BYTES;
+        Ok(status.db_size.cast_unsigned().saturating_add(overhead).saturating_add(lease_bytes))
     }
 
     /// One page of keys at `revision`, starting at `from`. Also returns whether more keys follow.

@@ -13,9 +13,10 @@
 
 mod export;
 mod client;
+mod snapshot;
 mod users;
 
-pub use client::EtcdClient;
+pub use client::{EtcdClient, load_tls};
 pub use export::export;
 
 use super::arguments::Etcd;
@@ -26,6 +27,7 @@ use crate::{
         output::{format_table, print_bytes, print_line, print_notice},
         signals,
     },
+    quota,
 };
 use bytes::Bytes;
 use client::FIRST_KEY;
@@ -37,7 +39,7 @@ use iosdb_core::{
 use iosdb_gateway::{
     Code,
     client::CallError,
-    database::AuthState,
+    database::{AuthState, Database, Inventory},
     messages::{
         etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
         mvccpb::{Event, KeyValue, event::EventType},
@@ -151,7 +153,7 @@ fn connector(
     url: &str,
     options: &Etcd,
 ) -> Result<impl Fn() -> Result<EtcdClient, CopyError>, CommandError> {
-    let tls = client::load_tls(url, options)?;
+    let tls = load_tls(url, options, b"h2")?;
     let login = match options.etcd_user.as_deref().map(|user| user.split_once(':').ok_or(user)) {
         Some(Ok((name, password))) => Some(AuthenticateRequest { name: name.into(), password: password.into() }),
         Some(Err(name)) => Some(AuthenticateRequest { name: name.into(), password: read_line("Password in etcd: ")? }),
@@ -169,6 +171,12 @@ fn connector(
     })
 }
 
+/// Measures the data of the etcd at `url`.
+pub fn measure(global: &Global, url: &str, options: &Etcd) -> Result<Inventory, CommandError> {
+    let mut etcd = connector(global, url, options)?().map_err(CopyError::into_command_error)?;
+    snapshot::read_snapshot(&mut etcd, Database::inventory).map_err(CopyError::into_command_error)
+}
+
 /// Copies the etcd at `url` to Ios.
 pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: bool) -> Result<Exit, CommandError> {
     let connect = connector(global, url, etcd)?;
@@ -177,7 +185,8 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
     let refresh_at = Time::ZERO;
     let revision = Revision(0);
     let mut import = Import { store, etcd: source, leases, refresh_at, revision, users: users::Users::default() };
-    import.raise_revision_and_compact(replace).map_err(CopyError::into_command_error)?;
+    import.check_target(global, replace).map_err(CopyError::into_command_error)?;
+    import.raise_revision_and_compact().map_err(CopyError::into_command_error)?;
     let with_hint = |error: CommandError| {
         let message = format!("{error}; to resume, repeat the command with --replace");
         CommandError { message, ..error }
@@ -258,8 +267,8 @@ fn print_summary(global: &Global, summary: &CopySummary, import: &Import<'_>) ->
 }
 
 impl Import<'_> {
-    /// Raises the revision of Ios, and compacts all lower revisions. Fails if Ios has keys and `replace` is not set.
-    fn raise_revision_and_compact(&mut self, replace: bool) -> Result<(), CopyError> {
+    /// Fails if Ios has keys and `replace` is not set, or if the data of etcd would exceed the quota.
+    fn check_target(&mut self, global: &Global, replace: bool) -> Result<(), CopyError> {
         let keys = self.store.range("").count()?;
         if keys > 0 && !replace {
             let message = format!(
@@ -268,6 +277,17 @@ impl Import<'_> {
             );
             return Err(CopyError::Fatal(CommandError::new(Exit::NotDone, message)));
         }
+        if let Some(current) = quota::query_utilization(global)
+            && self.etcd.state_bytes_bound()? > current.limit
+        {
+            let inventory = snapshot::read_snapshot(&mut self.etcd, Database::inventory)?;
+            quota::check_import(current, inventory.state_bytes).map_err(CopyError::Fatal)?;
+        }
+        Ok(())
+    }
+
+    /// Raises the revision of Ios, and compacts all lower revisions.
+    fn raise_revision_and_compact(&mut self) -> Result<(), CopyError> {
         self.users.refresh(&mut self.etcd)?;
         if self.users.access.is_enabled && !users::is_auth_enabled(self.store)? {
             print_notice("warning: unlike etcd, Ios is open to all until the switch, which copies the users");

@@ -1,7 +1,7 @@
 //! Copies the users and roles of etcd. They are read from a snapshot, because etcd's API does not reveal password
 //! hashes.
 
-use super::{CopyError, EtcdClient};
+use super::{CopyError, EtcdClient, snapshot::read_snapshot};
 use crate::{
     exit::{CommandError, Exit},
     process::output::print_notice,
@@ -9,11 +9,10 @@ use crate::{
 use iosdb_client::{Store, StoreError};
 use iosdb_gateway::{
     Code,
-    database::{AuthState, Database, DatabaseError},
+    database::AuthState,
     messages::etcdserverpb::{AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse},
 };
 use iosdb_store::auth::{AuthReply, AuthRequest, Permission, ROOT};
-use std::io::Write;
 
 #[derive(Default)]
 pub struct Users {
@@ -106,14 +105,10 @@ impl Users {
 }
 
 fn download_access(etcd: &mut EtcdClient) -> Result<AuthState, CopyError> {
-    let unwritable = |error| CopyError::Fatal(CommandError::system("keep a snapshot of etcd in TMPDIR", error));
-    let mut file = tempfile::tempfile().map_err(unwritable)?;
-    etcd.snapshot(|bytes| file.write_all(bytes).map_err(unwritable))?;
-    let access = Database::open(file).and_then(|mut database| {
-        let access = if database.verify()? { database.access()? } else { return Err(DatabaseError::CutOff) };
+    read_snapshot(etcd, |database| {
+        let access = database.access()?;
         access.load_into(&mut iosdb_store::Store::default()).map(|()| access)
-    });
-    access.map_err(|error| CopyError::Fatal(CommandError::new(Exit::NotDone, format!("the snapshot of etcd {error}"))))
+    })
 }
 
 pub fn is_auth_enabled(store: &Store) -> Result<bool, CopyError> {

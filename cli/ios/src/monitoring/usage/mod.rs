@@ -11,7 +11,7 @@ use crate::{
     connection::point_in_time::PointInTime,
     exit::{CommandError, Exit},
     options::{Format, Global, parse_positive_duration},
-    process::output::{self, format_table},
+    process::output::{self, format_size, format_table},
 };
 use clap::Subcommand;
 use iosdb_core::Nanos;
@@ -114,14 +114,6 @@ fn cell(bytes: impl AsRef<[u8]>) -> String {
     match bytes.as_ref() {
         b"" => "-".to_owned(),
         bytes => output::format_cell(bytes),
-    }
-}
-
-fn format_size(bytes: u64) -> String {
-    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
-        Some((shift, unit)) => format!("{:.1}{unit}", bytes as f64 / (1_u64 << shift) as f64),
-        None => format!("{bytes}B"),
     }
 }
 
