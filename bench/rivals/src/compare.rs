@@ -8,6 +8,7 @@ use crate::{
     everyday, kubernetes,
     load::{Load, RequestKind},
     report::{self, Run},
+    small,
     systems::{self, System},
 };
 use clap::{Args, builder::ArgPredicate};
@@ -28,9 +29,11 @@ pub struct Options {
     /// Connect the clients of etcd's and ZooKeeper's protocols to the leader, not to all members
     #[arg(long)]
     leader_only: bool,
-    /// Seconds to measure in each run, after a warm-up of one second. With --kubernetes, the default is 600
+    /// Seconds to measure in each run, after a warm-up of one second. With --kubernetes, the default is 600, and
+    /// with --small it is 25
     #[arg(long, value_name = "S", default_value = "4", value_parser = clap::value_parser!(u64).range(1..=3600))]
     #[arg(default_value_if("nodes", ArgPredicate::IsPresent, "600"))]
+    #[arg(default_value_if("small", "true", "25"))]
     seconds: u64,
     /// Number of runs of each load; the table shows medians. With --everyday, the default is 5
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -48,6 +51,9 @@ pub struct Options {
     /// Path of the `ios` binary [default: the output of `deploy/build`]
     #[arg(long, value_name = "PROGRAM", overrides_with = "ios")]
     ios: PathBuf,
+    /// Compare the memory and the disk writes of one lightly loaded member of Ios and of etcd
+    #[arg(long, conflicts_with_all = ["clients", "leader_only", "rounds", "tsv", "json", "everyday", "nodes"])]
+    small: bool,
     /// Only print which Debian packages are missing
     #[arg(long)]
     missing: bool,
@@ -61,7 +67,7 @@ pub struct Options {
 pub async fn run(options: Options) -> Result<(), BoxError> {
     let is_selected = |name: &str| options.only.is_empty() || options.only.iter().any(|only| name.starts_with(only));
     let mut systems: Vec<(&str, System)> = systems::ALL.into_iter().filter(|(name, _)| is_selected(name)).collect();
-    if options.kubernetes.is_some() || options.everyday.is_some() {
+    if options.kubernetes.is_some() || options.everyday.is_some() || options.small {
         systems.retain(|(_, system)| matches!(system, System::IosAsEtcd | System::Etcd));
     }
     if options.missing {
@@ -74,6 +80,9 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
     }
     if let Some(kubernetes_options) = &options.kubernetes {
         return kubernetes::compare(kubernetes_options, Duration::from_secs(options.seconds), &systems, &paths).await;
+    }
+    if options.small {
+        return small::compare(Duration::from_secs(options.seconds), &systems, &paths).await;
     }
     let mut clusters = Vec::new();
     for (name, system) in systems {

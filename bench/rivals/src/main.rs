@@ -3,6 +3,7 @@
 mod compare;
 mod everyday;
 mod kubernetes;
+mod small;
 mod report;
 mod systems;
 mod cluster;
