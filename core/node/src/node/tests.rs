@@ -48,7 +48,8 @@ impl Node<RecordingService> {
 
 #[test]
 fn old_batches_leave_the_memory_unless_a_peer_is_down() {
-    let [leader, follower] = [NodeId(0), NodeId(2)];
+    let leader = NodeId(0);
+    let follower = NodeId(2);
     let mut cluster = cluster();
     let write = |cluster: &mut RamCluster<RecordingService>| {
         (0..4).for_each(|_| _ = cluster.write(leader, Bytes::from_static(&[0; 1 << 19])))

@@ -4,8 +4,8 @@
 //! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), the log's oldest batches are *evicted*: the log keeps
 //! their digests and their locations in the journal.
 //!
-//! Under a light load, that limit would hold hours of batches that nobody needs, which take more memory than the data of
-//! a small cluster. So batches are also evicted a minute or two after their execution, unless a peer may lack them.
+//! Under a light load, that limit would hold hours of batches that nobody needs, which take more memory than the data
+//! of a small cluster. So batches are also evicted a minute or two after their execution, unless a peer may lack them.
 //!
 //! While a follower waits for older batches or for a snapshot, it cannot execute the batches that it accepts, and so
 //! cannot evict them. It continues to vote, and *spills* those batches: they are kept only in the journal, and are read
