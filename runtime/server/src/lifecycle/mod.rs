@@ -149,9 +149,8 @@ impl<P: ServerBinary> Driver<'_, P> {
                 let replaces = if contents == Contents::Backup { self.found } else { DirectoryState::Nothing };
                 let state = self.binary.backup(&config)?;
                 let bytes = state.service().size();
-                if let Some(quota) =
-                    options.capacity.map(|capacity| capacity.quota_bytes).filter(|quota| bytes > *quota)
-                {
+                let capacity = options.upgraded_capacity.or(options.capacity);
+                if let Some(quota) = capacity.map(|capacity| capacity.quota_bytes).filter(|quota| bytes > *quota) {
                     tracing::warn!(bytes, quota, "the restored state exceeds the quota, so it cannot grow");
                 }
                 install::restoration(*node, configuration, state, RestoredLeases::Keep)
