@@ -2,10 +2,11 @@
 
 use crate::{
     EXIT_OK, EXIT_VIOLATION,
-    failing::write,
-    print, read_report,
+    failing::{DEFAULT_DIR, FailureSaver, write},
+    print,
     report::{Percentiles, Summary},
-    workloads,
+    require_passed,
+    sweep::{self, Limits, Settings},
 };
 use clap::Args;
 use iosdb_sim::internals::{
@@ -49,10 +50,18 @@ pub struct FailoverArgs {
 }
 
 pub fn run(args: &FailoverArgs) -> Result<u8, String> {
-    let times = match &args.report {
-        Some(file) => read_report(file).map(|Summary { failovers, .. }| failovers)?,
-        None => measure()?,
+    let (name, report) = match &args.report {
+        Some(file) => (file.display().to_string(), Summary::read(file)?),
+        None => ("the sweep".into(), measure()?),
     };
+    if report.profile.as_deref() != Some(Profile::Failover.name()) {
+        return Err(format!("{name} is not a sweep of --profile failover, which the reference figures describe"));
+    }
+    let code = require_passed(&name, &report);
+    if code != EXIT_OK {
+        return Ok(code);
+    }
+    let times = report.failovers;
     if args.update {
         let text = figures_text(&times)?;
         write(&args.figures, &text)?;
@@ -67,14 +76,18 @@ pub fn run(args: &FailoverArgs) -> Result<u8, String> {
     Ok(if is_within_tolerance { EXIT_OK } else { EXIT_VIOLATION })
 }
 
-fn measure() -> Result<FailoverTimes, String> {
+fn measure() -> Result<Summary, String> {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let sweep = Sweep { source: Profile::Failover.into(), seeds: SEEDS, shard: Shard::ALL_SEEDS, jobs };
-    let campaign = sweep.run(&workloads::new_world, &|| false, &|_| {});
-    match campaign.failures.first() {
-        Some(failure) => Err(format!("seed {} fails: {}", failure.seed, failure.violation)),
-        None => Ok(campaign.failovers),
-    }
+    let settings =
+        Settings { seed_limits: Limits::DEFAULT, time_limit: None, stops_at_first_failure: true, report_file: None };
+    let saver = FailureSaver {
+        dir: DEFAULT_DIR.into(),
+        source_name: Profile::Failover.name().into(),
+        source_options: format!("--profile {}", Profile::Failover.name()),
+        is_shrinking_enabled: false,
+    };
+    sweep::run(&sweep, &settings, &saver).map(|(summary, _)| summary)
 }
 
 /// The percentiles of a measurement, if it has enough samples.
@@ -99,6 +112,10 @@ pub fn compare(times: &FailoverTimes, file: &Path) -> Result<(String, bool), Str
     let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let figures: BTreeMap<String, Percentiles> =
         toml::from_str(&text).map_err(|error| format!("{}: {error}", file.display()))?;
+    let is_usable = |figure: &Percentiles| figure.median > 0.0 && figure.p99 > 0.0;
+    if figures.is_empty() || !figures.values().all(is_usable) {
+        return Err(format!("{} needs figures above 0; `sim failover --update` writes them", file.display()));
+    }
     if let Some((name, _)) = times.counts().find(|(name, _)| !figures.contains_key(*name)) {
         return Err(format!("{} has no figures for {name}", file.display()));
     }

@@ -4,14 +4,17 @@
 //! - 0: the result is as expected
 //! - 1: a property was violated, a scenario did not meet its expectation, or a line of a scenario had no effect
 //! - 2: wrong usage or unreadable input
-//! - 3: the time limit was reached before all seeds were run, or the checker could not decide whether a history is
+//! - 3: seeds are missing, for example after a time limit, or the checker could not decide whether a history is
 //!   linearizable
+//! - 130, 143: SIGINT or SIGTERM has interrupted a sweep
 
+mod binary;
 mod check_command;
 mod diagram_command;
 mod failing;
 mod failover_command;
 mod floors;
+mod merge_command;
 mod overview;
 mod pairs;
 mod mutants;
@@ -19,8 +22,10 @@ mod mutants_command;
 mod play;
 mod report;
 mod run_command;
+mod seed_set;
 mod shrink_command;
 mod source;
+mod sweep;
 mod workloads;
 
 use check_command::CheckArgs;
@@ -32,14 +37,15 @@ use diagram_command::DiagramArgs;
 use failover_command::FailoverArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 use iosdb_sim::{
-    Counter, Oracle, Scenario,
+    Counter, Oracle, Outcome, Scenario,
     internals::{
         CounterKind, Profile, coverage, expectation_mismatch, first_ineffective_line, generate, narrate,
         run_catching_panics, scenario::parse,
     },
 };
+use merge_command::MergeArgs;
 use mutants_command::MutantsArgs;
-use report::Summary;
+use report::{Summary, Verdict};
 use run_command::RunArgs;
 use shrink_command::ShrinkArgs;
 use source::{PeriodArgs, SeedArgs};
@@ -73,12 +79,8 @@ enum Command {
         #[command(flatten)]
         seed: SeedArgs,
     },
-    /// Merge the JSON reports of several shards
-    Merge {
-        /// The JSON reports to read
-        #[arg(required = true)]
-        files: Vec<PathBuf>,
-    },
+    /// Merge the JSON reports of the shards of a sweep; succeeds if every seed has run and passed
+    Merge(MergeArgs),
     /// Show the coverage of JSON reports: the share of seeds in which each oracle checks something, and the coverage
     /// points, counters and pairs of features that no run reached; succeeds if every oracle has its minimum share and
     /// everything was reached
@@ -128,6 +130,9 @@ enum Command {
     Mutants(MutantsArgs),
     /// List the oracles, faults, counters and coverage points
     List,
+    /// Run seeds for the sweep of another process
+    #[command(name = sweep::worker::COMMAND, hide = true)]
+    SweepWorker,
 }
 
 const EXIT_OK: u8 = 0;
@@ -136,13 +141,15 @@ const EXIT_VIOLATION: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 /// A time limit or a search budget was used up.
 const EXIT_INCOMPLETE: u8 = 3;
+/// An interrupted sweep exits with this plus the number of the signal, as a shell would report it.
+const EXIT_SIGNAL_BASE: u8 = 128;
 
 fn main() -> ExitCode {
     let cli =
         Cli::from_arg_matches(&with_grouped_help(Cli::command()).get_matches()).unwrap_or_else(|error| error.exit());
     let result = match cli.command {
         Some(Command::Replay { files, seed }) => replay(&files, &seed),
-        Some(Command::Merge { files }) => merge(&files),
+        Some(Command::Merge(args)) => merge_command::run(&args),
         Some(Command::Covers { files }) => covers(&files),
         Some(Command::Failover(args)) => failover_command::run(&args),
         Some(Command::Show { seed, named_seed, profile }) => {
@@ -169,6 +176,7 @@ fn main() -> ExitCode {
             print(&list());
             Ok(EXIT_OK)
         }
+        Some(Command::SweepWorker) => sweep::worker::serve().map(|()| EXIT_OK).map_err(|error| error.to_string()),
         None => run_command::run(&cli.run),
     };
     ExitCode::from(result.unwrap_or_else(|error| {
@@ -217,8 +225,13 @@ fn progress_bar(total: u64) -> ProgressBar {
     ProgressBar::new(total).with_style(style.expect("the template is valid"))
 }
 
-fn json(summary: &Summary) -> String {
-    serde_json::to_string(summary).expect("all keys of a summary are strings") + "\n"
+/// The exit code of a run that has met its expectation. Prints the reason if that is not 0.
+fn exit_code_of_passed_run(outcome: &Outcome) -> u8 {
+    if outcome.violation.is_some() || outcome.counters.get(Counter::Undecided) == 0 {
+        return EXIT_OK;
+    }
+    print("  but the checker could not decide whether the history is linearizable\n");
+    EXIT_INCOMPLETE
 }
 
 /// Reads and parses a scenario file.
@@ -262,6 +275,8 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
         if mismatch.is_some() {
             print("  `sim explain` with the same arguments tells what happened\n");
             code = EXIT_VIOLATION;
+        } else if exit_code_of_passed_run(&outcome) == EXIT_INCOMPLETE && code == EXIT_OK {
+            code = EXIT_INCOMPLETE;
         }
     }
     Ok(code)
@@ -318,23 +333,25 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
     Ok(EXIT_VIOLATION)
 }
 
-fn read_report(file: &Path) -> Result<Summary, String> {
-    let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    serde_json::from_str(&text).map_err(|error| format!("{} is not a report of a sweep: {error}", file.display()))
-}
-
-fn read_reports(files: &[PathBuf]) -> Result<Vec<Summary>, String> {
-    files.iter().map(|file| read_report(file)).collect()
-}
-
-fn merge(files: &[PathBuf]) -> Result<u8, String> {
-    let merged = Summary::merge(read_reports(files)?)?;
-    print(&json(&merged));
-    Ok(if merged.violations.is_empty() { EXIT_OK } else { EXIT_VIOLATION })
+/// Prints why a sweep is no evidence, unless it has passed. Returns the exit code of its verdict.
+fn require_passed(name: &str, report: &Summary) -> u8 {
+    if report.verdict != Verdict::Ok {
+        print(&format!("{name} has not passed: {}\n", report.describe_verdict()));
+    }
+    report.verdict.exit_code()
 }
 
 fn covers(files: &[PathBuf]) -> Result<u8, String> {
-    let reports = read_reports(files)?;
+    let reports: Vec<Summary> = files.iter().map(|file| Summary::read(file)).collect::<Result<_, _>>()?;
+    if let Some((file, report)) = files.iter().zip(&reports).find(|(_, report)| report.build != reports[0].build) {
+        return Err(format!(
+            "{} and {} come from different builds, {} and {}. Run all sweeps with one binary",
+            files[0].display(),
+            file.display(),
+            reports[0].build,
+            report.build
+        ));
+    }
     let (shares, reaches_floors) = floors::table(&reports);
     let (pairs, covers_all_pairs) = pairs::table(&reports);
     print(&(shares + &pairs));
@@ -345,7 +362,14 @@ fn covers(files: &[PathBuf]) -> Result<u8, String> {
     if missed.is_empty() {
         print("every situation and every counter was reached\n");
     }
-    Ok(if missed.is_empty() && reaches_floors && covers_all_pairs { EXIT_OK } else { EXIT_VIOLATION })
+    let mut code = if missed.is_empty() && reaches_floors && covers_all_pairs { EXIT_OK } else { EXIT_VIOLATION };
+    for (file, report) in files.iter().zip(&reports) {
+        let report_code = require_passed(&file.display().to_string(), report);
+        if report_code != EXIT_OK && code != EXIT_VIOLATION {
+            code = report_code;
+        }
+    }
+    Ok(code)
 }
 
 fn list() -> String {

@@ -52,6 +52,9 @@ pub fn mutants(args: &MutantsArgs, print: &dyn Fn(&str)) -> Result<bool, String>
     if args.refinement && args.names.is_empty() {
         specs.retain(|spec| spec.refinement);
     }
+    if specs.is_empty() {
+        return Err(format!("{} has no mutant to check", args.dir.display()));
+    }
     if args.check {
         print(&format!("{} mutants can be applied\n", specs.len()));
         return Ok(true);
@@ -72,6 +75,9 @@ pub fn mutants(args: &MutantsArgs, print: &dyn Fn(&str)) -> Result<bool, String>
         (Some(count), Some(key)) => mutants::sample(specs, count, key),
         _ => specs,
     };
+    if specs.is_empty() {
+        return Err("these options select no mutant, so nothing would be checked".into());
+    }
     let bench = MutantBuilder::new(root, &args.scratch, cargo())?;
     let all_passed = if args.regressions {
         check_regressions(&bench, &specs, &files, args.renew, print)

@@ -1,24 +1,32 @@
 //! Reports: of a single run as text, and of a campaign (the combined runs of a sweep) as text and JSON.
 
-use crate::overview::describe_activity;
+use crate::{EXIT_INCOMPLETE, EXIT_OK, EXIT_VIOLATION, overview::describe_activity, seed_set::SeedSet};
 use iosdb_sim::{
     Counter, Oracle, Outcome, Scenario,
     internals::{
         CounterKind, FailoverTimes, MessageCounts, action_names, coverage,
-        sweep::{Campaign, Shard},
+        sweep::{Campaign, ScenarioSource, Shard, Sweep},
     },
 };
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     fmt::{self, Write},
+    fs::File,
+    io::BufReader,
     ops::Range,
+    path::Path,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The name of the counter of runs in which a line of the scenario had no effect ([`Campaign::runs_with_idle_lines`]).
-pub const IDLE_RUNS: &str = "runs_with_idle_lines";
+const IDLE_RUNS: &str = "runs_with_idle_lines";
 const ACTION_PREFIX: &str = "action_";
 const OUTSIDE_PREFIX: &str = "outside_";
+/// The longest list of seeds or shards in a text report. The JSON report is complete.
+const LISTED_MAX: usize = 10;
+/// No real sweep reaches this count. Reports with larger counts are rejected, so that sums of counts do not overflow.
+const COUNT_MAX: u64 = 1 << 52;
 
 /// The report of one run: faults, events, checks, and the verdict.
 pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
@@ -105,28 +113,74 @@ fn write_columns<'a>(text: &mut String, title: &str, pairs: impl Iterator<Item =
 
 /// A failed run of a campaign.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct ViolationRecord {
     pub seed: u64,
+    /// The violated oracle. For a run that never ended, `hang` or `crash`.
     pub oracle: String,
-    /// The scenario file that reproduces the failure.
+    /// The same text for all failures that appear to come from one defect.
+    pub cause: String,
+    pub message: String,
+    /// The command that repeats the failure.
+    pub replay: String,
+    /// The scenario file that reproduces the failure. Empty if there is none.
     pub scenario: String,
     /// The shrunk scenario that fails in the same way, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub small: Option<String>,
 }
 
-impl fmt::Display for ViolationRecord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let small = self.small.as_ref().map_or_else(String::new, |small| format!(", and shrunk to {small}"));
-        write!(f, "{}{small}", self.scenario)
+/// The scenario file that a campaign runs with each seed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SweptScenario {
+    name: String,
+    /// A hash of the contents, without comments and the seed.
+    hash: String,
+    /// The coverage points and counters in the file's line `reaches`.
+    reaches: Vec<String>,
+}
+
+/// The conclusion from a report.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// Every seed has run and passed.
+    Ok,
+    /// At least one seed has failed.
+    Violation,
+    /// No seed has failed, but some have not run, or the checker could decide none of the histories.
+    #[default]
+    Incomplete,
+    /// No seed has failed, but the scenario file never did what it describes.
+    Ineffective,
+}
+
+impl Verdict {
+    pub fn exit_code(self) -> u8 {
+        match self {
+            Verdict::Ok => EXIT_OK,
+            Verdict::Violation | Verdict::Ineffective => EXIT_VIOLATION,
+            Verdict::Incomplete => EXIT_INCOMPLETE,
+        }
     }
 }
 
 /// The JSON report of a campaign. Its keys are stable.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
+    /// The verdict on the seeds of `shard`. In a merged report, the verdict on the seeds of all shards.
+    pub verdict: Verdict,
+    /// The version of `sim`, and a hash of its binary.
+    pub build: String,
+    /// The profile that generated the scenarios. `None` for a sweep of a scenario file.
+    pub profile: Option<String>,
+    pub scenario: Option<SweptScenario>,
+    /// The setting of the oracle `refinement`.
+    pub refinement: String,
+    /// The seeds whose results the report contains.
+    pub covered: SeedSet,
+    /// Whether the report stands for the whole sweep, so that it lacks the seeds of the shards that it does not name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_merged: bool,
     /// The number of runs.
     pub clusters: u64,
     /// The number of simulator events processed.
@@ -175,14 +229,40 @@ impl Percentiles {
 }
 
 impl Summary {
-    /// Builds the report of a campaign. `violations` lists the failed runs, each with the file to which it was saved.
-    pub fn new(
-        campaign: &Campaign,
-        seeds: &Range<u64>,
-        shard: Shard,
-        wall_s: f64,
-        violations: Vec<ViolationRecord>,
-    ) -> Self {
+    /// The report of a sweep that has not run any seed yet. `source_name` is the name of its scenario file, if any.
+    pub fn empty(sweep: &Sweep, build: String, source_name: &str) -> Self {
+        let mut summary = Self {
+            build,
+            seeds: format!("{:?}", sweep.seeds),
+            shard: format!("{}/{}", sweep.shard.index, sweep.shard.of),
+            ..Self::of_results(&Campaign::default())
+        };
+        match &sweep.source {
+            ScenarioSource::Generated(profile, refinement) => {
+                summary.profile = Some(profile.name().into());
+                summary.refinement = refinement.name().into();
+            }
+            ScenarioSource::Fixed(scenario) => {
+                let text = Scenario { seed: 0, ..Scenario::clone(scenario) }.to_string();
+                summary.refinement = scenario.refinement.name().into();
+                summary.scenario = Some(SweptScenario {
+                    name: source_name.into(),
+                    hash: format!("{:016x}", xxh3_64(text.as_bytes())),
+                    reaches: scenario.reaches.iter().map(|(name, _)| name.clone()).collect(),
+                });
+            }
+            ScenarioSource::Service { .. } => unreachable!("only the library simulates other services"),
+        }
+        summary
+    }
+
+    /// The results of a seed that has hung or crashed, for [`Summary::add_results`].
+    pub fn of_seed_without_result() -> Self {
+        Self { clusters: 1, ..Self::of_results(&Campaign::default()) }
+    }
+
+    /// The sums of a campaign, for [`Summary::add_results`]. They do not say which sweep they belong to.
+    pub fn of_results(campaign: &Campaign) -> Self {
         let counters = campaign.counters.iter().map(|(counter, count)| (counter.name().to_string(), count));
         let counters = counters.chain([(IDLE_RUNS.to_string(), campaign.runs_with_idle_lines)]);
         let sent = campaign.sent.iter().map(|(kind, count)| (sent_counter_name(kind), count));
@@ -195,78 +275,245 @@ impl Summary {
             clusters: campaign.runs,
             events: campaign.events,
             operations: campaign.operations,
-            violations,
             counters: counters.chain(sent).chain(checks).chain(checked_runs).chain(steps).chain(outside).collect(),
             marks: campaign.coverage.iter().chain(campaign.pairs.iter()).collect(),
             failovers: campaign.failovers.clone(),
-            seeds: format!("{}..{}", seeds.start, seeds.end),
-            shard: format!("{}/{}", shard.index, shard.of),
-            wall_s,
-            events_per_s: rate(campaign.events, wall_s),
             digest: format!("{:016x}", campaign.digest),
+            ..Self::default()
         }
     }
 
-    /// Adds `chunk`, the report of further seeds of the same shard. The two sets of seeds ran one after the other, so
-    /// their durations add up.
-    pub fn append(&mut self, chunk: &Summary) -> Result<(), String> {
-        self.wall_s += chunk.wall_s;
-        self.add_results(chunk)?;
-        self.events_per_s = rate(self.events, self.wall_s);
+    /// Reads a report, and checks that it is consistent.
+    pub fn read(file: &Path) -> Result<Self, String> {
+        let name = file.display();
+        let reader = BufReader::new(File::open(file).map_err(|error| format!("cannot read {name}: {error}"))?);
+        let value: serde_json::Value = serde_json::from_reader(reader).map_err(|error| {
+            if error.is_io() {
+                format!("cannot read {name}: {error}")
+            } else if error.is_eof() {
+                format!("{name} is empty or truncated. Its sweep may have been killed; run that sweep again")
+            } else {
+                format!("{name} is not a report of a sweep: {error}. `sim --seeds A..B --json` prints one")
+            }
+        })?;
+        if value.get("digest").is_some() && value.get("clusters").is_some() && value.get("build").is_none() {
+            return Err(format!(
+                "{name} is a report of an earlier version, which does not say what it covers. Run that sweep again"
+            ));
+        }
+        let has_plausible_counts = ["clusters", "events", "operations", "counters", "marks", "failovers"]
+            .iter()
+            .all(|key| sum_of_counts(&value[key]) <= COUNT_MAX);
+        let mut summary =
+            Self::deserialize(value).map_err(|error| format!("{name} is not a report of a sweep: {error}"))?;
+        let checked =
+            if has_plausible_counts { summary.check() } else { Err("its counts are impossibly large".into()) };
+        checked.map_err(|problem| format!("{name} is a corrupt report: {problem}. Run that sweep again"))?;
+        summary.update_derived_fields();
+        Ok(summary)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        parse_digest(&self.digest)?;
+        let seeds = parse_seeds(&self.seeds)?;
+        let (indexes, total) = parse_shards(&self.shard)?;
+        if self.verdict == Verdict::Violation && self.violations.is_empty() {
+            return Err("its verdict is a violation, but it lists none".into());
+        }
+        match self.covered.checked_len(&indexes, total, &seeds) {
+            Some(count) if count == self.clusters => Ok(()),
+            Some(count) => Err(format!("it covers {count} seeds, but has the results of {}", self.clusters)),
+            None => Err(format!("`covered` is not a part of shard {} of seeds {}", self.shard, self.seeds)),
+        }
+    }
+
+    pub fn json(&self) -> String {
+        serde_json::to_string(self).expect("all keys of a summary are strings") + "\n"
+    }
+
+    /// The range of seeds, the indexes of the report's shards in ascending order, and the total number of shards.
+    fn scope(&self) -> (Range<u64>, Vec<u64>, u64) {
+        let (indexes, total) = parse_shards(&self.shard).expect("`read` has checked the shard");
+        (parse_seeds(&self.seeds).expect("`read` has checked the seeds"), indexes, total)
+    }
+
+    /// Says what makes `other` a report of a different sweep. Empty if the two can be shards of one sweep.
+    pub fn differences(&self, other: &Summary) -> Vec<String> {
+        let mut differences = Vec::new();
+        for (subject, own_value, other_value) in [
+            ("builds", &self.build, &other.build),
+            ("seeds", &self.seeds, &other.seeds),
+            ("--refinement", &self.refinement, &other.refinement),
+        ] {
+            if own_value != other_value {
+                differences.push(format!("{subject} {own_value} and {other_value}"));
+            }
+        }
+        let hashes = [self, other].map(|summary| summary.scenario.as_ref().map(|scenario| &scenario.hash));
+        if self.profile != other.profile || hashes[0] != hashes[1] {
+            differences.push(format!("{} and {}", self.describe_source(), other.describe_source()));
+        }
+        differences
+    }
+
+    fn describe_source(&self) -> String {
+        match &self.scenario {
+            Some(SweptScenario { name, hash, .. }) => format!("scenario {name} ({hash})"),
+            None => format!("profile {}", self.profile.as_deref().unwrap_or("unknown")),
+        }
+    }
+
+    /// Adds the report of other shards of the same sweep. [`Summary::finish_merge`] must follow the last call.
+    pub fn add_shards(&mut self, other: &Summary) -> Result<(), String> {
+        let (_, mut indexes, total) = self.scope();
+        let (_, other_indexes, other_total) = other.scope();
+        if total != other_total {
+            return Err(format!("shards {} and {} divide the seeds differently", self.shard, other.shard));
+        }
+        if let Some(duplicate) = other_indexes.iter().find(|index| indexes.contains(index)) {
+            return Err(format!("shard {duplicate}/{total} is given twice"));
+        }
+        indexes.extend(other_indexes);
+        indexes.sort_unstable();
+        let names: Vec<String> = indexes.iter().map(u64::to_string).collect();
+        self.shard = format!("{}/{total}", names.join("+"));
+        self.wall_s = self.wall_s.max(other.wall_s);
+        self.covered.extend(&other.covered);
+        self.violations.extend(other.violations.iter().cloned());
+        self.add_results(other);
         Ok(())
     }
 
-    /// Merges the reports of shards of one campaign.
-    pub fn merge(parts: Vec<Summary>) -> Result<Summary, String> {
-        let mut parts = parts.into_iter();
-        let mut whole = parts.next().ok_or("there are no reports to merge")?;
-        for part in parts {
-            whole.add_shard(part)?;
+    /// Makes this the report of the whole sweep. If it is complete, it equals the report of a single process.
+    pub fn finish_merge(&mut self) {
+        self.is_merged = true;
+        if self.missing_seeds().is_empty() {
+            self.covered = SeedSet::all(&self.scope().0);
+            self.shard = "0/1".into();
+            self.is_merged = false;
         }
-        let (mut shards, total) = parse_shards(&whole.shard)?;
-        shards.sort_unstable();
-        if let Some(duplicate) = shards.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("shard {}/{total} is given twice", duplicate[0]));
-        }
-        whole.shard = if shards.len() as u64 == total {
-            "0/1".into()
-        } else {
-            let names: Vec<String> = shards.iter().map(u64::to_string).collect();
-            format!("{}/{total}", names.join("+"))
-        };
-        whole.violations.sort_by_key(|violation| violation.seed);
-        whole.events_per_s = rate(whole.events, whole.wall_s);
-        Ok(whole)
+        self.update_derived_fields();
     }
 
-    fn add_shard(&mut self, other: Summary) -> Result<(), String> {
-        if self.seeds != other.seeds {
-            return Err(format!("seeds {} and {} are different campaigns", self.seeds, other.seeds));
-        }
-        let (own_shards, own_total) = parse_shards(&self.shard)?;
-        let (other_shards, other_total) = parse_shards(&other.shard)?;
-        if own_total != other_total {
-            return Err(format!("shards {} and {} divide the seeds differently", self.shard, other.shard));
-        }
-        let all: Vec<String> = own_shards.iter().chain(&other_shards).map(u64::to_string).collect();
-        self.shard = format!("{}/{own_total}", all.join("+"));
-        self.wall_s = self.wall_s.max(other.wall_s);
-        self.add_results(&other)
-    }
-
-    fn add_results(&mut self, other: &Summary) -> Result<(), String> {
-        self.clusters += other.clusters;
-        self.events += other.events;
-        self.operations += other.operations;
-        self.violations.extend(other.violations.iter().cloned());
+    /// Adds the sums of further seeds. The caller adds the seeds themselves, and their failures.
+    pub fn add_results(&mut self, other: &Summary) {
+        self.clusters = self.clusters.saturating_add(other.clusters);
+        self.events = self.events.saturating_add(other.events);
+        self.operations = self.operations.saturating_add(other.operations);
         self.failovers.merge(&other.failovers);
         for (own_counts, other_counts) in [(&mut self.counters, &other.counters), (&mut self.marks, &other.marks)] {
             for (name, count) in other_counts {
-                *own_counts.entry(name.clone()).or_default() += count;
+                let sum = own_counts.entry(name.clone()).or_default();
+                *sum = sum.saturating_add(*count);
             }
         }
-        self.digest = format!("{:016x}", parse_digest(&self.digest)?.wrapping_add(parse_digest(&other.digest)?));
-        Ok(())
+        let digests = [&self.digest, &other.digest].map(|text| parse_digest(text).expect("`read` has checked it"));
+        self.digest = format!("{:016x}", digests[0].wrapping_add(digests[1]));
+    }
+
+    pub fn update_derived_fields(&mut self) {
+        self.violations.sort_by_key(|violation| violation.seed);
+        self.events_per_s = rate(self.events, self.wall_s);
+        self.verdict = if !self.violations.is_empty() {
+            Verdict::Violation
+        } else if !self.missing_seeds().is_empty() {
+            Verdict::Incomplete
+        } else if self.ineffective_scenario().is_some() {
+            Verdict::Ineffective
+        } else if self.count(Counter::Undecided.name()) >= self.clusters {
+            Verdict::Incomplete
+        } else {
+            Verdict::Ok
+        };
+    }
+
+    /// Describes the seeds that the report should cover but does not, in one line for each shard or run of shards.
+    pub fn missing_seeds(&self) -> Vec<String> {
+        let (seeds, indexes, total) = self.scope();
+        let mut lines = Vec::new();
+        if self.is_merged {
+            // With more shards than seeds, the last shards are empty and have no report.
+            let end = total.min(seeds.end - seeds.start);
+            let mut first_missing = 0;
+            for present in indexes.iter().copied().filter(|index| *index < end).chain([end]) {
+                match present - first_missing {
+                    0 => {}
+                    1 => lines.push(format!("shard {first_missing}/{total} is missing")),
+                    _ => lines.push(format!("shards {first_missing}/{total} to {}/{total} are missing", present - 1)),
+                }
+                first_missing = present.saturating_add(1);
+            }
+        }
+        for index in indexes {
+            let shard = Shard { index, of: total };
+            let gaps = self.covered.gaps(shard, &seeds);
+            let Some(first_gap) = gaps.first() else { continue };
+            let missing: u64 = gaps.iter().map(|gap| shard.count(gap)).sum();
+            let subject = if total == 1 { "the sweep".into() } else { format!("shard {index}/{total}") };
+            lines.push(format!(
+                "{subject} has run {} of its {} seeds; the first missing seed is {}",
+                shard.count(&seeds) - missing,
+                shard.count(&seeds),
+                shard.seed(first_gap, 0)
+            ));
+        }
+        lines
+    }
+
+    /// Says why the runs of a scenario file have not tested what the file describes, if that is so.
+    fn ineffective_scenario(&self) -> Option<String> {
+        let scenario = self.scenario.as_ref()?;
+        if self.count(IDLE_RUNS) == self.clusters {
+            return Some("in every run, a line had no effect; `sim explain FILE --seed N` names it".into());
+        }
+        // Another shard may reach what this one does not.
+        let is_whole_sweep = self.shard == "0/1";
+        let unreached = scenario.reaches.iter().find(|name| !is_reached(std::slice::from_ref(self), name));
+        unreached.filter(|_| is_whole_sweep).map(|name| format!("no run reaches {name}, which the file demands"))
+    }
+
+    /// The verdict as text, followed by one line for each thing that the sweep has left unchecked.
+    pub fn describe_verdict(&self) -> String {
+        let mut lines = vec![match self.verdict {
+            Verdict::Ok => "ok".to_string(),
+            Verdict::Violation if self.violations.len() == 1 => "1 VIOLATION".into(),
+            Verdict::Violation => format!("{} VIOLATIONS", self.violations.len()),
+            Verdict::Incomplete => "INCOMPLETE".into(),
+            Verdict::Ineffective => "INEFFECTIVE".into(),
+        }];
+        lines.extend(shorten(self.missing_seeds()));
+        let runs = self.clusters;
+        let idle_runs = self.count(IDLE_RUNS);
+        if self.verdict == Verdict::Ineffective {
+            lines.extend(self.ineffective_scenario());
+        } else if self.scenario.is_some() && idle_runs > 0 {
+            lines.push(format!(
+                "in {idle_runs} of {runs} runs, a line had no effect; `sim explain FILE --seed N` names it"
+            ));
+        }
+        let undecided = self.count(Counter::Undecided.name());
+        if undecided > 0 {
+            lines.push(format!("in {undecided} of {runs} runs, the checker could not decide linearizability"));
+        }
+        lines.join("\n        ")
+    }
+
+    /// Lists the failures by cause, each cause with the message and the replay command of one seed.
+    fn describe_failures(&self) -> String {
+        let mut by_cause: BTreeMap<&str, Vec<&ViolationRecord>> = BTreeMap::new();
+        for violation in &self.violations {
+            by_cause.entry(&violation.cause).or_default().push(violation);
+        }
+        let mut text = String::new();
+        for records in by_cause.into_values() {
+            let example = records.iter().find(|record| record.small.is_some()).unwrap_or(&records[0]);
+            let seeds = shorten(records.iter().map(|record| record.seed.to_string()).collect()).join(", ");
+            text += &format!("failed  {}, with these seeds: {seeds}\n", example.oracle);
+            text += &format!("        seed {}: {}\n", example.seed, example.message.replace('\n', "\n        "));
+            text += &format!("        replay: {}\n", example.replay);
+            text.extend(example.small.iter().map(|small| format!("        shrunk: {small}\n")));
+        }
+        text
     }
 
     /// The percentage of runs in which an oracle checked something.
@@ -310,12 +557,21 @@ impl Summary {
         text
     }
 
+    /// The first line of the text report, which says what the sweep runs.
+    pub fn heading(&self) -> String {
+        let mut text = format!("seeds {} of {}", self.seeds, self.describe_source());
+        if self.refinement != "off" {
+            text += &format!(", refinement {}", self.refinement);
+        }
+        if self.shard != "0/1" && !self.is_merged {
+            text += &format!(", shard {}", self.shard);
+        }
+        text + &format!(": {} clusters, {} events, {} operations\n", self.clusters, self.events, self.operations)
+    }
+
     /// The report as text.
     pub fn text(&self, is_verbose: bool) -> String {
-        let mut text = format!(
-            "seeds {}, shard {}: {} clusters, {} events, {} operations\n",
-            self.seeds, self.shard, self.clusters, self.events, self.operations
-        );
+        let mut text = self.heading();
         if is_verbose {
             text += &self.tables();
         } else {
@@ -328,22 +584,40 @@ impl Summary {
                 checks.count()
             );
         }
-        for violation in &self.violations {
-            let ViolationRecord { seed, oracle, .. } = violation;
-            writeln!(text, "seed {seed}: VIOLATION of {oracle}, saved as {violation}")
-                .expect("writing to a string cannot fail");
-        }
+        text + &self.conclusion()
+    }
+
+    /// The end of the text report: the failures and the verdict.
+    pub fn conclusion(&self) -> String {
+        let mut text = self.describe_failures();
         writeln!(
             text,
-            "verdict {}\n        {:.1} s, {:.0} events/s, {:.0} clusters/s, digest {}",
-            if self.violations.is_empty() { "ok".into() } else { format!("{} VIOLATIONS", self.violations.len()) },
+            "verdict {}\n        {:.1} s, {:.0} events/s, {:.0} clusters/s, digest {}, build {}",
+            self.describe_verdict(),
             self.wall_s,
             self.events_per_s,
             rate(self.clusters, self.wall_s),
-            self.digest
+            self.digest,
+            self.build
         )
         .expect("writing to a string cannot fail");
         text
+    }
+}
+
+/// Replaces the end of a long list with the number of its entries.
+fn shorten(mut entries: Vec<String>) -> Vec<String> {
+    if entries.len() > LISTED_MAX {
+        let omitted = entries.split_off(LISTED_MAX);
+        entries.push(format!("and {} more", omitted.len()));
+    }
+    entries
+}
+
+fn sum_of_counts(value: &serde_json::Value) -> u64 {
+    match value.as_object() {
+        Some(object) => object.values().map(sum_of_counts).fold(0, u64::saturating_add),
+        None => value.as_u64().unwrap_or(0),
     }
 }
 
@@ -367,13 +641,21 @@ fn parse_digest(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("\"{text}\" is not a digest"))
 }
 
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+    let range = text.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
+    range.filter(|range: &Range<u64>| !range.is_empty()).ok_or_else(|| format!("\"{text}\" is not a range of seeds"))
+}
+
 /// Parses `K+L/M` into the shard indexes K and L, and the total number of shards M.
 fn parse_shards(text: &str) -> Result<(Vec<u64>, u64), String> {
     let parsed = text.split_once('/').and_then(|(indexes, of)| {
         let indexes: Option<Vec<u64>> = indexes.split('+').map(|index| index.parse().ok()).collect();
         Some((indexes?, of.parse().ok()?))
     });
-    parsed.ok_or_else(|| format!("\"{text}\" is not a shard such as 0/2"))
+    let is_valid = |(indexes, total): &(Vec<u64>, u64)| {
+        indexes.is_sorted_by(|first, second| first < second) && indexes.iter().all(|index| index < total)
+    };
+    parsed.filter(is_valid).ok_or_else(|| format!("\"{text}\" is not a shard such as 0/2"))
 }
 
 /// The coverage goals, counters and actions of the model that no run in these reports has reached, with their
@@ -412,7 +694,6 @@ mod tests {
         internals::{
             Runner, expectation_mismatch, first_ineffective_line,
             scenario::Expect,
-            sweep::Sweep,
             world::{TriggerPoint, workload::Registry},
         },
     };
@@ -445,36 +726,32 @@ mod tests {
         outcome
     }
 
-    fn summary(shard: Shard) -> Summary {
+    fn summary() -> Summary {
+        let shard = Shard::ALL_SEEDS;
         let sweep = Sweep { source: iosdb_sim::internals::Profile::Calm.into(), seeds: 0..9, shard, jobs: 1 };
         let campaign = sweep.run(&|| FakeRunner, &|| false, &|_| {});
-        let scenario = format!("seed-{}.ios", shard.index);
-        let violation = ViolationRecord { seed: shard.index, oracle: "window".into(), scenario, small: None };
-        Summary::new(&campaign, &sweep.seeds, shard, 2.0, vec![violation])
+        let mut summary = Summary::empty(&sweep, "test".into(), "calm");
+        summary.add_results(&Summary::of_results(&campaign));
+        summary.covered = SeedSet::all(&sweep.seeds);
+        summary.wall_s = 2.0;
+        summary.update_derived_fields();
+        summary
     }
 
     #[test]
-    fn shards_merge_in_any_order_and_mismatches_are_rejected() {
-        let parts: Vec<Summary> = [2, 0, 1].into_iter().map(|index| summary(Shard { index, of: 3 })).collect();
-        let joined = Summary::merge(parts.clone()).unwrap();
-        let whole = summary(Shard::ALL_SEEDS);
-        assert_eq!((&joined.digest, joined.clusters, joined.events), (&whole.digest, 9, 90));
-        assert_eq!((joined.shard.as_str(), &joined.counters), ("0/1", &whole.counters));
-        assert_eq!(joined.violations.iter().map(|violation| violation.seed).collect::<Vec<_>>(), [0, 1, 2]);
-
-        let partial = Summary::merge(parts[..2].to_vec()).unwrap();
-        assert_eq!(partial.shard, "0+2/3");
-        assert_eq!(Summary::merge(vec![partial.clone(), parts[2].clone()]), Ok(joined));
-        assert!(Summary::merge(vec![partial, parts[0].clone()]).unwrap_err().contains("shard 2/3 is given twice"));
-        assert!(Summary::merge(vec![whole.clone(), parts[0].clone()]).unwrap_err().contains("divide"));
-        let other = Summary { seeds: "0..8".into(), ..whole.clone() };
-        assert!(Summary::merge(vec![whole, other]).unwrap_err().contains("different campaigns"));
-        assert!(Summary::merge(Vec::new()).is_err());
+    fn a_sweep_is_incomplete_only_if_none_of_its_histories_was_decided() {
+        for (undecided, verdict) in [(8, Verdict::Ok), (9, Verdict::Incomplete)] {
+            let mut summary = summary();
+            summary.counters.insert("undecided".into(), undecided);
+            summary.update_derived_fields();
+            assert_eq!(summary.verdict, verdict);
+            assert!(summary.text(false).contains(&format!("in {undecided} of 9 runs, the checker could not decide")));
+        }
     }
 
     #[test]
     fn json_round_trips_with_stable_keys() {
-        let summary = summary(Shard::ALL_SEEDS);
+        let summary = summary();
         let json = serde_json::to_string(&summary).unwrap();
         assert_eq!(serde_json::from_str::<Summary>(&json).unwrap(), summary);
         let value: serde_json::Value = serde_json::from_str(&json).unwrap();
@@ -482,16 +759,18 @@ mod tests {
         keys.sort_unstable();
         assert_eq!(
             keys.join(" "),
-            "clusters counters digest events events_per_s failovers marks operations seeds shard violations wall_s"
+            "build clusters counters covered digest events events_per_s failovers marks operations profile refinement \
+             scenario seeds shard verdict violations wall_s"
         );
-        assert_eq!(value["violations"][0]["oracle"], "window");
+        assert_eq!(value["verdict"], "ok");
+        assert_eq!(value["covered"], serde_json::json!([{"shard": 0, "start": 0, "end": 9}]));
         assert_eq!(value["counters"]["pauses"], 9);
         assert_eq!(value["counters"]["check_commit"], 9);
         assert_eq!([Oracle::Commit, Oracle::Lock].map(|oracle| summary.checked_percent(oracle)), [100.0, 0.0]);
         assert_eq!(value["counters"]["crashes_power"], 0);
         assert_eq!(value["events_per_s"], 45.0);
         let text = summary.text(true);
-        assert!(text.contains("VIOLATION of window, saved as seed-0.ios") && text.contains("crashes_power"), "{text}");
+        assert!(text.starts_with("seeds 0..9 of profile calm: ") && text.contains("crashes_power"), "{text}");
     }
 
     #[test]

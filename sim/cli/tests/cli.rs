@@ -135,6 +135,7 @@ fn mutant_that_cannot_be_applied_is_reported_with_its_file() {
     check(&["other", "--check"], 2, "no other.toml in sim/mutants");
     check(&["--sample", "1"], 2, "--by");
     check(&["--sample", "1", "--by", "xyz"], 2, "not a hexadecimal number");
+    check(&["--sample", "0", "--by", "1"], 2, "select no mutant");
     check(&[], 2, "not the root of the workspace: it has no Cargo.toml");
     write_spec("two");
     check(&["--check"], 2, "sim/mutants/bug.toml: its `find` text occurs 2 times in a.rs, not once");
@@ -163,15 +164,20 @@ fn coverage_points_that_no_report_has_reached_are_listed() {
     for key in ["marks", "counters"] {
         all[key].as_object_mut().unwrap().values_mut().for_each(|count| *count = 40.into());
     }
+    all["counters"]["undecided"] = 0.into();
     std::fs::write(dir.join("all.json"), all.to_string()).unwrap();
     assert_sim_prints(dir, &["covers", "all.json"], 0, "every situation and every counter was reached");
+    let mut cut_short = all.clone();
+    cut_short["seeds"] = "0..41".into();
+    std::fs::write(dir.join("short.json"), cut_short.to_string()).unwrap();
+    assert_sim_prints(dir, &["covers", "short.json"], 3, "has run 40 of its 41 seeds");
     let mut incomplete = all.clone();
     incomplete["marks"]["rot+undo"] = 0.into();
     std::fs::write(dir.join("apart.json"), incomplete.to_string()).unwrap();
     assert_sim_prints(dir, &["covers", "apart.json"], 1, "never met: rot+undo");
     incomplete["marks"]["limit_reached:debt_work"] = 0.into();
     std::fs::write(dir.join("below.json"), incomplete.to_string()).unwrap();
-    assert_sim_prints(dir, &["covers", "below.json"], 1, "no seed crosses core/node/src/limits.rs debt_work");
+    assert_sim_prints(dir, &["covers", "below.json"], 1, "never reached: limit_reached:debt_work");
     all["counters"]["runs_check_availability"] = 27.into();
     std::fs::write(dir.join("rare.json"), all.to_string()).unwrap();
     assert_sim_prints(dir, &["covers", "rare.json"], 1, "67.5 %   70.0 %  TOO RARE");
@@ -183,6 +189,7 @@ fn failover_times_are_compared_with_the_recorded_baseline() {
     let dir = dir.path();
     let json = sim(dir, &["--seeds", "0..1", "--profile", "calm", "--json"]).stdout;
     let mut report: serde_json::Value = serde_json::from_slice(&json).unwrap();
+    report["profile"] = "failover".into();
     // Each histogram maps a time, in hundredths of an election timeout, to its number of samples.
     for (name, histogram) in [
         ("usual", r#"{"100":490,"200":10}"#),
@@ -202,6 +209,10 @@ fn failover_times_are_compared_with_the_recorded_baseline() {
     assert_sim_prints(dir, &["failover", "slow-tail"], 1, "2.00  SLOWER");
     assert_sim_prints(dir, &["failover", "fast"], 1, "FASTER");
     assert_sim_prints(dir, &["failover", "few"], 2, "has 5 samples of crash_to_writes");
+    report["failovers"] = serde_json::json!({});
+    std::fs::write(dir.join("none"), report.to_string()).unwrap();
+    std::fs::write(dir.join("empty.toml"), "").unwrap();
+    assert_sim_prints(dir, &["failover", "none", "--figures", "empty.toml"], 2, "empty.toml needs figures");
 }
 
 #[test]
@@ -304,41 +315,6 @@ fn digest_is_independent_of_shards_and_threads() {
     for key in ["digest", "clusters", "events", "operations", "counters", "seeds", "shard"] {
         assert_eq!(merged[key], whole[key], "{key}");
     }
-}
-
-#[test]
-#[ignore = "nightly"]
-fn sweep_resumes_from_its_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    let sweep = |extra: &[&str]| {
-        let output =
-            sim(dir, &[&["--seeds", "0..2500", "--profile", "calm", "--json", "--shard", "0/50"], extra].concat());
-        let value: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
-        (output.status.code(), value)
-    };
-    let (_, whole) = sweep(&[]);
-    assert_eq!(sweep(&["--resume", "done.jsonl", "--for", "0s"]).0, Some(3));
-    let (code, first) = sweep(&["--resume", "done.jsonl"]);
-    assert_eq!((code, &first["digest"], &first["clusters"]), (Some(0), &whole["digest"], &whole["clusters"]));
-    let done = std::fs::read_to_string(dir.join("done.jsonl")).unwrap();
-    assert_eq!(done.lines().count(), 2, "a header and one chunk");
-    // The last line is incomplete, as after a crash of the machine. That chunk is run again.
-    std::fs::write(dir.join("done.jsonl"), &done[..done.len() - 9]).unwrap();
-    let (_, again) = sweep(&["--resume", "done.jsonl"]);
-    assert_eq!((&again["digest"], &again["counters"]), (&whole["digest"], &whole["counters"]));
-    // Results in the file are used without running the seeds again.
-    std::fs::write(dir.join("done.jsonl"), done.replace("\"clusters\":50", "\"clusters\":49")).unwrap();
-    assert_eq!(sweep(&["--resume", "done.jsonl"]).1["clusters"], 49);
-    assert_sim_prints(dir, &["--seeds", "0..9", "--resume", "done.jsonl"], 2, "done.jsonl: written by another sweep");
-    let (head, _) = done.split_once('\n').unwrap();
-    std::fs::write(dir.join("done.jsonl"), format!("{head}\n{{}}\n")).unwrap();
-    assert_eq!(
-        sim(dir, &["--seeds", "0..2500", "--profile", "calm", "--shard", "0/50", "--resume", "done.jsonl"])
-            .status
-            .code(),
-        Some(2)
-    );
 }
 
 #[test]

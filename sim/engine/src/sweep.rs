@@ -15,19 +15,25 @@ use crate::{
     world::{determinism, workload::Registry},
 };
 use std::{
+    io::{self, Write},
     ops::Range,
     sync::{
         Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
+        mpsc::{self, RecvTimeoutError},
     },
+    thread,
+    time::Duration,
 };
 
-/// Creates a runner for one thread. Normally this is a [`crate::world::World`] that keeps its allocations from run to
-/// run; tests pass a substitute.
+/// Creates a runner. Normally this is a [`crate::world::World`]; tests pass a substitute.
 pub type RunnerFactory<'m, R> = &'m (dyn Fn() -> R + Sync);
 
 /// Out of a million seeds, this many are run twice. Both runs must give the same digest.
 const RERUN_PER_MILLION: u32 = 20_000;
+
+/// A seed that has run for this long is named on standard error. Rust's test harness does the same for a slow test.
+const SLOW_SEED: Duration = Duration::from_secs(60);
 
 /// One part of a range of seeds. The shard has the seeds at offsets `index`, `index + of`, `index + 2 * of`, and so on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,6 +106,27 @@ pub struct Campaign {
 }
 
 impl Campaign {
+    /// Runs the scenario of a seed with `runner`, and adds its results, except for its failure, which is returned. A
+    /// sample of the seeds runs again with a new runner, to check determinism.
+    pub fn run<R: Runner>(
+        &mut self,
+        new_runner: RunnerFactory<'_, R>,
+        runner: &mut R,
+        seed: u64,
+        scenario: Scenario,
+    ) -> Option<FailedRun> {
+        let outcome = runner.run(&scenario);
+        self.add(seed, &outcome);
+        let mut violation = outcome.violation.clone();
+        if violation.is_none() && Chooser::new(seed).chance(RERUN_PER_MILLION, Stream::Sample, &[]) {
+            self.checks.count(Oracle::Determinism);
+            self.checked_runs.count(Oracle::Determinism);
+            let second = new_runner().run(&scenario);
+            violation = determinism::compare_runs(&outcome, &second, &mut || runner.trace(&scenario));
+        }
+        violation.map(|violation| failure(seed, scenario, violation))
+    }
+
     fn add(&mut self, seed: u64, outcome: &Outcome) {
         self.runs += 1;
         let has_idle_line = outcome.fired.contains(&false) || outcome.overrides_used.contains(&false);
@@ -177,35 +204,32 @@ pub struct Sweep {
     pub seeds: Range<u64>,
     /// The part of the seeds that this sweep runs.
     pub shard: Shard,
-    /// The number of threads.
+    /// The number of seeds that run at the same time.
     pub jobs: usize,
 }
 
 impl Sweep {
-    /// Divides the sweep into chunks of at most `runs` runs each.
-    pub fn chunks(&self, runs: u64) -> impl Iterator<Item = Sweep> {
-        let step = runs.saturating_mul(self.shard.of);
-        let Range { start, end } = self.seeds;
-        let chunk_starts = std::iter::successors(Some(start), move |first| first.checked_add(step))
-            .take_while(move |first| *first < end);
-        chunk_starts.map(move |first| Sweep { seeds: first..first.saturating_add(step).min(end), ..self.clone() })
-    }
-
     /// Runs all seeds, but stops early if `should_stop` returns true. `progress` is called after every run, with true
     /// if that run failed.
+    ///
+    /// The seeds run in this process, so one that hangs or aborts can only be named, not survived. The binary `sim`
+    /// uses worker processes instead.
+    ///
+    /// # Panics
+    /// Panics if the range of seeds is empty.
     pub fn run<R: Runner>(
         &self,
         new_runner: RunnerFactory<'_, R>,
         should_stop: &(dyn Fn() -> bool + Sync),
         progress: &(dyn Fn(bool) + Sync),
     ) -> Campaign {
+        assert!(!self.seeds.is_empty(), "there is no seed in {:?}, so nothing would be checked", self.seeds);
         let seed_count = self.shard.count(&self.seeds);
         let next_position = AtomicU64::new(0);
         let cut_short = AtomicBool::new(false);
         let sum = Mutex::new(Campaign::default());
         let work = || {
             let mut subtotal = Campaign::default();
-            let mut runner = new_runner();
             loop {
                 if should_stop() {
                     // The sweep counts as cut short only if seeds were left when it stopped.
@@ -216,13 +240,19 @@ impl Sweep {
                 if position >= seed_count {
                     break;
                 }
-                let failed =
-                    self.run_seed(new_runner, &mut runner, self.shard.seed(&self.seeds, position), &mut subtotal);
+                let seed = self.shard.seed(&self.seeds, position);
+                let failure = run_named(seed, SLOW_SEED, &mut io::stderr(), || {
+                    let mut runner = new_runner();
+                    let scenario = self.source.scenario(&runner.registry(), seed);
+                    subtotal.run(new_runner, &mut runner, seed, scenario)
+                });
+                let failed = failure.is_some();
+                subtotal.failures.extend(failure);
                 progress(failed);
             }
             sum.lock().expect("no thread panics while it adds its subtotal").merge(subtotal);
         };
-        std::thread::scope(|scope| {
+        thread::scope(|scope| {
             for _ in 0..self.jobs.max(1) {
                 scope.spawn(work);
             }
@@ -232,33 +262,25 @@ impl Sweep {
         campaign.is_complete = !cut_short.into_inner();
         campaign
     }
+}
 
-    /// Runs one seed. Returns whether it failed.
-    fn run_seed<R: Runner>(
-        &self,
-        new_runner: RunnerFactory<'_, R>,
-        runner: &mut R,
-        seed: u64,
-        campaign: &mut Campaign,
-    ) -> bool {
-        let scenario = self.source.scenario(&runner.registry(), seed);
-        let outcome = runner.run(&scenario);
-        campaign.add(seed, &outcome);
-        let rerun = Chooser::new(seed).chance(RERUN_PER_MILLION, Stream::Sample, &[]);
-        let violation = outcome.violation.clone().or_else(|| {
-            if rerun {
-                campaign.checks.count(Oracle::Determinism);
-                campaign.checked_runs.count(Oracle::Determinism);
-                let second = new_runner().run(&scenario);
-                determinism::compare_runs(&outcome, &second, &mut || runner.trace(&scenario))
-            } else {
-                None
-            }
+/// Calls `run` on a thread that is named after `seed`, because the message of a stack overflow names only the thread.
+/// Writes the seed to `notices` each time that `patience` has passed.
+fn run_named<T: Send>(seed: u64, patience: Duration, notices: &mut dyn Write, run: impl FnOnce() -> T + Send) -> T {
+    let (running, finished) = mpsc::channel::<()>();
+    thread::scope(|scope| {
+        let seed_thread = thread::Builder::new().name(format!("seed {seed}")).spawn_scoped(scope, move || {
+            let _running = running;
+            run()
         });
-        let failed = violation.is_some();
-        campaign.failures.extend(violation.map(|violation| failure(seed, scenario, violation)));
-        failed
-    }
+        let mut waited = Duration::ZERO;
+        while finished.recv_timeout(patience) == Err(RecvTimeoutError::Timeout) {
+            waited += patience;
+            _ = writeln!(notices, "seed {seed} has been running for {waited:?}; it may hang");
+        }
+        let result = seed_thread.expect("a thread can be started").join();
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Creates a [`FailedRun`] whose scenario expects the violation.
@@ -358,18 +380,22 @@ mod tests {
     }
 
     #[test]
-    fn chunks_add_up_to_the_whole_sweep() {
-        for (seeds, shard) in
-            [(0..100, Shard::ALL_SEEDS), (7..100, Shard { index: 2, of: 3 }), (0..5, Shard { index: 1, of: 2 })]
-        {
-            let sweep = Sweep { source: Profile::Calm.into(), seeds, shard, jobs: 1 };
-            let seeds = |sweep: &Sweep| -> Vec<u64> {
-                (0..sweep.shard.count(&sweep.seeds)).map(|position| sweep.shard.seed(&sweep.seeds, position)).collect()
-            };
-            let together: Vec<u64> = sweep.chunks(7).flat_map(|chunk| seeds(&chunk)).collect();
-            assert_eq!(together, seeds(&sweep));
-            assert!(sweep.chunks(7).all(|chunk| seeds(&chunk).len() <= 7));
-        }
+    fn a_slow_seed_is_named_while_it_runs_and_so_is_its_thread() {
+        let (notices, mut writer) = io::pipe().unwrap();
+        // The run ends only after it has read the notice.
+        let run = || {
+            let notice = io::BufRead::lines(io::BufReader::new(&notices)).next().unwrap().unwrap();
+            (notice, thread::current().name().map(str::to_string))
+        };
+        let (notice, thread_name) = run_named(7, Duration::from_millis(20), &mut writer, run);
+        assert_eq!(notice, "seed 7 has been running for 20ms; it may hang");
+        assert_eq!(thread_name.as_deref(), Some("seed 7"));
+    }
+
+    #[test]
+    #[should_panic = "there is no seed in 5..5"]
+    fn an_empty_range_of_seeds_does_not_pass() {
+        sweep(5..5, Shard::ALL_SEEDS, 1);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::{Spec, read, spec::FAILOVER};
 use crate::{
+    failing::{CRASH, HANG},
     failover_command::{FIGURES_FILE, compare},
     report::Summary,
     workloads,
@@ -144,8 +145,18 @@ impl MutantSimulator<'_> {
                 .concat();
         let arguments: Vec<&OsStr> = options.into_iter().map(OsStr::new).chain([self.out_dir.as_ref()]).collect();
         let (output, seconds) = self.run(&arguments)?;
-        let summary = serde_json::from_slice(&output.stdout);
-        Ok((summary.map_err(|error| format!("seeds {range} end without a report: {error}"))?, seconds))
+        let summary: Summary = serde_json::from_slice(&output.stdout)
+            .map_err(|error| format!("seeds {range} end without a report: {error}"))?;
+        match summary.violations.first() {
+            // Such a seed says nothing about the oracles, and it cannot be shrunk.
+            Some(failure) if failure.oracle == HANG || failure.oracle == CRASH => {
+                Err(format!("seed {}: {}", failure.seed, failure.message))
+            }
+            None if summary.clusters < seeds.end - seeds.start => {
+                Err(format!("seeds {range} were interrupted after {} runs", summary.clusters))
+            }
+            _ => Ok((summary, seconds)),
+        }
     }
 
     pub(super) fn shrink_and_replay(&self, scenario: &Path) -> Result<ShrunkScenario, String> {
@@ -273,6 +284,17 @@ pub(super) mod tests {
         assert!(seconds < 1.0);
         assert!(run("kill -XCPU $$").unwrap_err().ends_with("timed out after 610 s of CPU time"));
         assert_eq!(seconds_of_children("0m9.0s 0m9.0s\n1m2.5s 0m0,25s\n"), Some(62.75));
+    }
+
+    #[test]
+    fn an_interrupted_campaign_does_not_count_as_one_that_found_nothing() {
+        let spec = trial("harmless", &[], &[]).spec;
+        let shell = MutantSimulator { spec: &spec, binary: Path::new("sh"), out_dir: PathBuf::new() };
+        let summary = Summary { clusters: 4, ..Summary::default() };
+        let script = format!("echo '{}'", summary.json());
+        assert!(shell.sweep_until_failure(&["-c", &script], 0..4).is_ok());
+        let error = shell.sweep_until_failure(&["-c", &script], 0..5).unwrap_err();
+        assert_eq!(error, "seeds 0..5 were interrupted after 4 runs");
     }
 
     #[test]

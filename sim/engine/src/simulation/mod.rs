@@ -161,7 +161,10 @@ impl Simulation {
     }
 
     /// Runs the scenarios of `seeds` on all CPU cores. Of the runs that violate a property, returns the one with the
-    /// lowest seed. Returns `None` if all runs pass.
+    /// lowest seed. Returns `None` if all runs pass. A seed that runs for over a minute is named on standard error.
+    ///
+    /// # Panics
+    /// Panics if `seeds` is empty.
     #[must_use]
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
         let sweep = Sweep { source: self.source(), seeds, shard: Shard::ALL_SEEDS, jobs: thread_count() };
