@@ -244,8 +244,12 @@ fn finish_and_report(
         verdict,
         saved_directory: chaos.dir.is_some().then(|| root.clone()),
     };
-    if report.verdict == RunVerdict::Ok && chaos.require_all && !report.ineffective_faults().is_empty() {
-        report.verdict = RunVerdict::Incomplete(report.ineffective_faults().join("; "));
+    // A run in which no fault took effect has tested nothing, so it fails even without `--require-all`.
+    let ineffective = report.ineffective_faults();
+    let lacks_faults =
+        if chaos.require_all { !ineffective.is_empty() } else { ineffective.len() == report.faults.len() };
+    if report.verdict == RunVerdict::Ok && lacks_faults {
+        report.verdict = RunVerdict::Incomplete(ineffective.join("; "));
     }
     if matches!(report.verdict, RunVerdict::Violation(_)) {
         report.saved_directory = Some(root.clone());

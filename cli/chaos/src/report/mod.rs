@@ -28,7 +28,7 @@ pub enum RunVerdict {
     Ok,
     /// A check failed, or could not be decided.
     Violation(String),
-    /// All checks succeeded, but `--require-all` was given and some faults had no effect.
+    /// All checks succeeded, but no fault had an effect, or `--require-all` was given and some fault had none.
     Incomplete(String),
     /// The user stopped the run early; all checks so far succeeded.
     Stopped,

@@ -53,6 +53,15 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
 }
 
 #[test]
+fn a_run_in_which_no_fault_takes_effect_fails() {
+    let root = tempfile::tempdir().unwrap();
+    // The time is over before the clients get their first response, so no fault is injected.
+    let output = run_chaos(&["--for", "1us", "--faults", "kill", "--json"], root.path());
+    let report = parse_report(&output);
+    assert_eq!((output.status.code(), &report["why"]), (Some(1), &"kill (not reached)".into()), "{report}");
+}
+
+#[test]
 fn a_non_empty_directory_and_a_misspelt_fault_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     fs::write(root.path().join("mine"), "precious").unwrap();
