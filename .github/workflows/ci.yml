@@ -61,6 +61,7 @@ jobs:
         with:
           name: release
           path: target/release-artifacts
+          if-no-files-found: error
 
   advisories:
     runs-on: ubuntu-latest

@@ -1,4 +1,4 @@
-# Sourced by deploy/kubernetes/try and deploy/helm/try. It runs the script again in namespaces and cgroups of its
+# Sourced by the scripts `try` of kubernetes, helm and sweep. It runs the script again in namespaces and cgroups of its
 # own, so that no process and no changed setting outlasts it. There, `start_node` makes a real node of
 # Kubernetes by `kubeadm init`, with Ios in the place of etcd. It needs root, and no registry.
 . "$root/deploy/image/checks.sh"
