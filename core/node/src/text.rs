@@ -203,6 +203,8 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "SnapshotChunk {meta} number={number} bytes={}", data.len())
             }
             PeerMessage::Diverged { index, state_hash } => write!(f, "Diverged {index} state={state_hash:016x}"),
+            PeerMessage::StateDigest(digest) => write!(f, "StateDigest {} hash={:016x}", digest.index, digest.hash),
+            PeerMessage::DigestDiffers(digest) => write!(f, "DigestDiffers {} hash={:016x}", digest.index, digest.hash),
             PeerMessage::Launched(startup_options) => write!(f, "Launched machine={}", startup_options.machine),
             PeerMessage::Standing(standing) => Display::fmt(standing, f),
             PeerMessage::AcceptDigest(accept) => Display::fmt(accept, f),

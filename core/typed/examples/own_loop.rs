@@ -41,7 +41,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         let directory_id = DataDirectoryId(u128::from(id.0) + 1);
         let seed = u64::from(id.0);
         journal::format(id, directory_id, &configuration).iter().for_each(|action| drop(disk.perform(action)));
-        let config = NodeConfig { node: id, configuration: configuration.clone(), options: Options::default() };
+        // A restart then checks that the log is executed as before, which matters once `apply` changes.
+        let options = Options { check_replay: true, ..Options::default() };
+        let config = NodeConfig { node: id, configuration: configuration.clone(), options };
         members.push((Node::open(config, Typed::new(Sum(0)), seed, now, &mut disk)?, disk));
         inputs.extend(ids.into_iter().filter(|peer| *peer != id).map(|peer| (id, Input::Link { peer, up: true })));
     }

@@ -16,15 +16,18 @@ use cbor4ii::{
     },
     serde::{DecodeError, Deserializer},
 };
+use iosdb_core::service::hash_words;
 use serde::{Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The text of an error may quote its input, so it is cut after this many characters.
 const ERROR_CHARS_MAX: usize = 300;
 
-// The first bytes of three CBOR items (RFC 8949, section 3.3). `BREAK` closes a container of indefinite length.
+// The first bytes of some CBOR items (RFC 8949, section 3.3). `BREAK` closes a container of indefinite length.
 const FALSE: u8 = 0xf4;
 const NULL: u8 = 0xf6;
+const F32: u8 = 0xfa;
+const F64: u8 = 0xfb;
 const BREAK: u8 = 0xff;
 
 /// Why a value cannot be encoded, or bytes do not fit a type.
@@ -55,22 +58,37 @@ pub fn encode(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecEr
 /// # Errors
 /// Fails if `bytes` is not a value of type `T`, or holds data that `T` would lose. By itself, serde would silently drop
 /// a field that `T` lacks. Here only an empty field may be dropped: `None`, zero, false, or an empty string or
-/// collection. So an older binary can read a type with an added field, until that field is used.
+/// collection. So an older binary can read a type with an added field, until that field is used. No
+/// other value may be lost either, as when a `Vec` with duplicates is read as a set.
 pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    decode_nested(bytes, usize::MAX)
+    decode_without_loss(bytes, usize::MAX, find_lost_data)
 }
 
-/// Like [`decode`], but rejects a value that is nested more than `levels` deep, which could overflow the stack.
+/// Like [`decode`], but rejects a value that is nested more than `levels` deep, which could overflow the stack. It
+/// checks only for dropped fields, because a stricter check could reject a command that is already in the log.
 pub(crate) fn decode_nested<T: Serialize + DeserializeOwned>(bytes: &[u8], levels: usize) -> Result<T, CodecError> {
+    decode_without_loss(bytes, levels, find_dropped_field)
+}
+
+/// `find_loss` gets `bytes` and the encoding of the decoded value, if they differ. The crate `serde_ignored` would avoid
+/// the second encoding, but it cannot read a map whose keys are tuples or structs.
+fn decode_without_loss<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    levels: usize,
+    find_loss: fn(&[u8], &[u8]) -> Option<String>,
+) -> Result<T, CodecError> {
     let mut input = Deserializer::new(Reader { bytes, levels });
     let reason = match T::deserialize(&mut input) {
         Err(DecodeError::Custom(message)) => message.into(),
         Err(DecodeError::Core(error)) => format!("the data is of another type ({error})"),
         Ok(_) if !input.into_inner().bytes.is_empty() => "more data follows the value".into(),
-        Ok(value) => match find_dropped_field(bytes, &value)? {
-            None => return Ok(value),
-            Some(name) => format!("unknown field `{name}`"),
-        },
+        Ok(value) => {
+            let mut reencoded = Vec::with_capacity(bytes.len());
+            encode(&value, &mut reencoded)?;
+            let loss = if reencoded == bytes { None } else { find_loss(bytes, &reencoded) };
+            let Some(loss) = loss else { return Ok(value) };
+            loss
+        }
     };
     Err(CodecError(reason.chars().take(ERROR_CHARS_MAX).collect()))
 }
@@ -102,32 +120,74 @@ impl<'b> Read<'b> for Reader<'b> {
     }
 }
 
-/// Returns the first name in `bytes` that is missing when `value` is encoded again. The crate `serde_ignored` would
-/// avoid the second encoding, but it cannot read a map whose keys are tuples or structs.
-fn find_dropped_field(bytes: &[u8], value: &impl Serialize) -> Result<Option<String>, CodecError> {
-    let mut reencoded = Vec::with_capacity(bytes.len());
-    encode(value, &mut reencoded)?;
-    if reencoded == bytes {
-        return Ok(None);
+/// Describes the first field or value in `bytes` that is missing in `reencoded`.
+fn find_lost_data(bytes: &[u8], reencoded: &[u8]) -> Option<String> {
+    let data = |bytes| scalars(bytes).filter(|scalar| !scalar.is_in_empty_field);
+    // Usually only the order of a `HashMap` or an empty field differs. The sums show that without a table.
+    let sum = |bytes| data(bytes).fold(0_u64, |sum, scalar| sum.wrapping_add(scalar.hash()));
+    if sum(bytes) == sum(reencoded) {
+        return None;
     }
+    let mut counts = BTreeMap::<u64, usize>::new();
+    data(reencoded).for_each(|scalar| *counts.entry(scalar.hash()).or_default() += 1);
+    for scalar in data(bytes) {
+        match counts.get_mut(&scalar.hash()) {
+            Some(count @ 1..) => *count -= 1,
+            _ if scalar.is_key && scalar.is_text() => {
+                return Some(format!("unknown field `{}`", String::from_utf8_lossy(scalar.bytes)));
+            }
+            _ if scalar.outer_field.is_empty() => return Some("the type loses or changes a value".into()),
+            _ => {
+                let field = String::from_utf8_lossy(scalar.outer_field);
+                return Some(format!("the type loses or changes a value in the field `{field}`"));
+            }
+        }
+    }
+    None
+}
+
+/// Describes the first name in `bytes` that is missing in `reencoded`.
+fn find_dropped_field(bytes: &[u8], reencoded: &[u8]) -> Option<String> {
     let mut counts = BTreeMap::<&[u8], usize>::new();
     let non_empty_texts =
         |bytes| text_strings(bytes).filter(|text| text.value_kind == ValueKind::Other && !text.bytes.is_empty());
-    non_empty_texts(&reencoded).for_each(|text| *counts.entry(text.bytes).or_default() += 1);
+    non_empty_texts(reencoded).for_each(|text| *counts.entry(text.bytes).or_default() += 1);
     let mut take_occurrence =
         |text| counts.get_mut(text).filter(|count| **count > 0).map(|count| *count -= 1).is_some();
-    Ok(non_empty_texts(bytes)
-        .find(|text| !take_occurrence(text.bytes))
-        .map(|text| String::from_utf8_lossy(text.bytes).into()))
+    let dropped = non_empty_texts(bytes).find(|text| !take_occurrence(text.bytes))?;
+    Some(format!("unknown field `{}`", String::from_utf8_lossy(dropped.bytes)))
 }
 
-/// A text string in CBOR: the name of a field or a variant, or a value.
-pub(crate) struct Text<'b> {
+/// An item of CBOR that contains no other item. A text string is the name of a field or a variant, or a value.
+pub(crate) struct Scalar<'b> {
+    /// The first byte of the item, and its number or length.
+    head: (u8, u64),
+    /// The contents of a string.
     pub bytes: &'b [u8],
+    is_key: bool,
+    /// Whether the item is the name or the value of an empty field.
+    is_in_empty_field: bool,
+    /// The name of the outermost field around the item, if there is one.
+    outer_field: &'b [u8],
     /// A hash of this text, and of the keys that lead to it.
     pub path: u64,
     /// For a map key, the kind of value that follows it. For any other text, [`ValueKind::Other`].
     pub value_kind: ValueKind,
+}
+
+impl Scalar<'_> {
+    fn is_text(&self) -> bool {
+        self.head.0 >> 5 == major::STRING
+    }
+
+    /// A hash of the value alone. It stays the same if an `f32` becomes an `f64`.
+    fn hash(&self) -> u64 {
+        let (first_byte, argument) = match self.head {
+            (F32, bits) => (F64, f64::from(f32::from_bits(bits as u32)).to_bits()),
+            head => head,
+        };
+        xxh3_64_with_seed(self.bytes, hash_words([first_byte.into(), argument]))
+    }
 }
 
 /// The kind of a field's value. `Null` and `Zero` are called *empty*. Nearly every `Default` is empty, so a field with
@@ -153,15 +213,21 @@ struct Container {
     items_left: u64,
 }
 
-/// Iterates over all text strings in CBOR data (RFC 8949, section 3). On invalid data, the iterator stops early or
-/// yields meaningless items.
-pub(crate) fn text_strings(mut bytes: &[u8]) -> impl Iterator<Item = Text<'_>> {
+pub(crate) fn text_strings(bytes: &[u8]) -> impl Iterator<Item = Scalar<'_>> {
+    scalars(bytes).filter(Scalar::is_text)
+}
+
+/// Iterates over all scalars in CBOR data (RFC 8949, section 3). On invalid data, the iterator stops early or yields
+/// meaningless items.
+fn scalars(mut bytes: &[u8]) -> impl Iterator<Item = Scalar<'_>> {
     let mut open = Vec::<Container>::new();
     let mut key_path = None;
+    let mut is_next_empty = false;
+    let mut outer_field: &[u8] = &[];
     let items = core::iter::from_fn(move || {
         while open.pop_if(|container| container.items_left == 0).is_some() {}
-        let (head, argument) = take_head(&mut bytes)?;
-        if head == BREAK {
+        let head @ (first_byte, argument) = take_head(&mut bytes)?;
+        if first_byte == BREAK {
             return open.pop().map(|_| None);
         }
         let (outer_path, is_key) = open.last_mut().map_or((0, false), |container| {
@@ -169,19 +235,32 @@ pub(crate) fn text_strings(mut bytes: &[u8]) -> impl Iterator<Item = Text<'_>> {
             (container.path, container.is_map && container.items_left % 2 == 1)
         });
         let path = key_path.take().unwrap_or(outer_path);
-        match head >> 5 {
+        let is_in_empty_field = core::mem::take(&mut is_next_empty);
+        let value_kind = ValueKind::Other;
+        let mut scalar = Scalar { head, bytes: &[], is_key, is_in_empty_field, outer_field, path, value_kind };
+        match first_byte >> 5 {
             major::ARRAY => open.push(Container { path, is_map: false, items_left: argument }),
             major::MAP => open.push(Container { path, is_map: true, items_left: argument.wrapping_mul(2) }),
             major::TAG => open.push(Container { path, is_map: false, items_left: 1 }),
-            major::BYTES => _ = bytes.split_off(..argument.try_into().ok()?)?,
-            major::STRING => {
-                let text = bytes.split_off(..argument.try_into().ok()?)?;
-                let path = extend_path(path, text);
-                let content = if is_key { value_kind_of(bytes) } else { ValueKind::Other };
-                key_path = is_key.then_some(path);
-                return Some(Some(Text { bytes: text, path, value_kind: content }));
+            major::BYTES => {
+                scalar.bytes = bytes.split_off(..argument.try_into().ok()?)?;
+                return Some(Some(scalar));
             }
-            _ => {}
+            major::STRING => {
+                scalar.bytes = bytes.split_off(..argument.try_into().ok()?)?;
+                scalar.path = extend_path(path, scalar.bytes);
+                if is_key {
+                    scalar.value_kind = value_kind_of(bytes);
+                    key_path = Some(scalar.path);
+                    is_next_empty = scalar.value_kind != ValueKind::Other;
+                    scalar.is_in_empty_field = is_next_empty;
+                }
+                if is_key && open.len() == 1 {
+                    outer_field = scalar.bytes;
+                }
+                return Some(Some(scalar));
+            }
+            _ => return Some(Some(scalar)),
         }
         Some(None)
     });

@@ -45,14 +45,17 @@ extern crate alloc;
 
 mod admission;
 mod codec;
+mod digest;
 mod machine;
 mod message;
 mod names;
 mod nested_options;
 mod service;
+mod verification;
 
 pub use codec::{CodecError, decode, encode};
 pub use iosdb_core::{Index, Nanos, Time};
 pub use machine::{Context, Saved, StateMachine};
 pub use message::{REPLY_MAX, REQUEST_MAX, ReplyError, Request, decode_reply, encode_reply};
 pub use service::Typed;
+pub use verification::{Digest, DigestJob, DigestWorker};

@@ -7,13 +7,17 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// A state that every member of a cluster holds. A new cluster begins with its `Default`.
 ///
-/// The methods must be deterministic: no clock, no random numbers, no I/O, and no `HashMap`. They must not panic,
-/// because every member would panic at the same command. Report an error as part of the reply instead.
+/// The methods must be deterministic: no clock, no random numbers, no I/O, and nothing that depends on the order of a
+/// `HashMap`. They must not panic, because every member would panic at the same command. Report an error as part of the
+/// reply instead.
+///
+/// Members compare hashes of what `Serialize` writes, and a member whose state differs stops.
 pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
     /// The name of the service, 1 to 64 bytes long. Data directories, backups and peers with another name are rejected.
     const NAME: &str;
-    /// The newest version of the type that this binary supports. A cluster begins with version 1, and keeps its
-    /// [version](Context::version) until that is raised. So `apply` must keep the rules of all earlier versions.
+    /// The newest version of the type that this binary supports. A new cluster begins with the lowest version of its
+    /// members, and keeps its [version](Context::version) until that is raised. So `apply` must keep the rules of all
+    /// earlier versions.
     const VERSION: u32 = 1;
     /// A request that changes the state. Its encoding may have at most [`REQUEST_MAX`](crate::REQUEST_MAX) bytes.
     type Command: Serialize + DeserializeOwned;
@@ -45,15 +49,18 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
 
     /// An estimate of the memory that the state needs, in bytes. It is called after every change. While it is above the
     /// quota of the cluster, commands that [may grow](StateMachine::may_grow) the state are rejected before they reach
-    /// the log. The default is 0, so no command is rejected.
+    /// the log. The default is 0, which makes the member measure the state whenever it verifies it.
     fn size(&self) -> u64 {
         0
     }
 
-    /// Whether `command` may increase the [size](StateMachine::size) of the state. The default is `true`. Return
-    /// `false` for commands that free memory, so that they are still accepted while the state is above its quota.
+    /// Whether `command` may increase the [size](StateMachine::size) of the state. Such a command is rejected while
+    /// the state is above its quota.
+    ///
+    /// The default is `false`, so exceeding the quota causes only a warning. Rejecting every command would leave no way
+    /// to shrink the state.
     fn may_grow(_command: &Self::Command) -> bool {
-        true
+        false
     }
 
     /// The [version](StateMachine::VERSION) that `command` needs. The leader rejects the command until the cluster has
@@ -80,8 +87,8 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
         decode(part).map(|state| *self = state)
     }
 
-    /// An optional checksum of the state. To detect divergence, members compare a hash of all commands and replies.
-    /// This value is added to that hash after each change, so a state that keeps a running checksum is compared too.
+    /// An optional running checksum, which members compare after every change. They compare their serialized states
+    /// anyway, but only from time to time. So use it for what that misses, such as the order within a `Vec`.
     fn checksum(&self) -> u64 {
         0
     }

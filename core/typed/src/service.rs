@@ -4,8 +4,8 @@
 //! `expiry_paused_until`. A version above 1 comes first, so that an older binary reports the version as the problem,
 //! and not an unknown field.
 //!
-//! The hash covers commands and replies instead of the encoded state. So its cost does not grow with the state, and a
-//! member whose state has a new field still agrees with the others during an upgrade.
+//! The hash covers commands and replies, so its cost does not grow with the state. The state itself is
+//! [verified](crate::verification) less often.
 //!
 //! The deadline is checked whenever log time or the state has changed. The result depends only on the log: what is not
 //! due at a given log time cannot become due at that time without a command. The leader adds empty batches until log
@@ -16,17 +16,22 @@
 
 use crate::{
     admission::{admit, decode_checked},
+    codec::CodecError,
+    digest::Summary,
     machine::{Context, Saved, StateMachine},
     message::{LOST, PANICKED, REQUEST_MAX, Request, encode_reply},
     names::names_of,
+    verification::{self, Digest, DigestJob, DigestWorker, Position},
 };
 use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::{fmt, mem};
 use iosdb_core::{
-    BinaryInfo, CallerRef, Capacity, MemberBinaries, Nanos, Revision, Time,
+    BinaryInfo, CallerRef, Capacity, Index, MemberBinaries, Nanos, NodeId, Revision, Time,
+    message::{StateDigest, Usage, Utilization},
     service::{
-        Access, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, Permissions,
-        REPLY_SUMMARY_MAX, RequestError, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
+        Access, ApplyContext, Captured, ChangeKind, Costs, DigestSchedule, EventCursor, Integrity, KeyRange,
+        Permissions, REPLY_SUMMARY_MAX, RequestError, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words,
+        word_bytes,
     },
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -37,6 +42,9 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// The pause after a call of `expire` that has left the state overdue.
 const OVERDUE_PAUSE: Nanos = Nanos::secs(1);
+
+/// Near the quota, the state is measured again once commands have brought this fraction of its size.
+const REMEASURE_DIVISOR: u64 = 8;
 
 // The first byte of each snapshot record. No record of the key-value store begins with these bytes, so a backup omits
 // none of them.
@@ -60,8 +68,12 @@ pub struct Typed<M> {
     deadline: Option<Time>,
     /// Nothing expires before this time.
     expiry_paused_until: Time,
-    /// Caches [`StateMachine::size`].
-    size: u64,
+    /// Caches [`StateMachine::size`]. `None` as long as that has only returned 0.
+    declared_size: Option<u64>,
+    /// The size that the last digest has found.
+    measured_size: Option<u64>,
+    /// The bytes of the commands since the last digest that may have grown the state.
+    growth_bytes: u64,
     quota: u64,
     snapshot: Option<Snapshot<M>>,
     /// The chunks of a part that is being restored.
@@ -71,6 +83,18 @@ pub struct Typed<M> {
     failure: Option<String>,
     on_failure: Arc<dyn Fn(&str) + Send + Sync>,
     catch_panic: CatchPanic,
+    verifier: Verifier<M>,
+    /// The digest of an earlier run, which this run must reproduce if it reaches the same state.
+    expected_digest: Option<Arc<Digest>>,
+}
+
+/// Where the digests of the state are computed.
+#[derive(Clone)]
+enum Verifier<M> {
+    Off,
+    /// On the member's thread. Holds the result until the node takes it.
+    Inline(Option<Result<Digest, CodecError>>),
+    Worker(Arc<dyn DigestWorker<M>>),
 }
 
 #[derive(Clone)]
@@ -95,7 +119,9 @@ impl<M: StateMachine> Typed<M> {
             state: initial.clone(),
             deadline: initial.deadline(),
             expiry_paused_until: Time(1),
-            size: initial.size(),
+            declared_size: Some(initial.size()).filter(|size| *size > 0),
+            measured_size: None,
+            growth_bytes: 0,
             quota: u64::MAX,
             initial,
             revision: Revision(0),
@@ -107,11 +133,13 @@ impl<M: StateMachine> Typed<M> {
             failure: None,
             on_failure: Arc::new(|_| ()),
             catch_panic: |query| Some(query()),
+            verifier: Verifier::Inline(None),
+            expected_digest: None,
         }
     }
 
-    /// Sets a callback that receives the [failure](Typed::failure). Use it if the service is moved into a node, where
-    /// you can no longer inspect it.
+    /// Sets a callback that receives the [failure](Typed::failure), or else a description of how the state differs from
+    /// that of another member. Use it if the service is moved into a node, where you can no longer inspect it.
     #[must_use]
     pub fn on_failure(self, report: impl Fn(&str) + Send + Sync + 'static) -> Self {
         Self { on_failure: Arc::new(report), ..self }
@@ -126,13 +154,33 @@ impl<M: StateMachine> Typed<M> {
         Self { catch_panic, ..self }
     }
 
+    /// Lets `worker` hash the state. Without a worker, the node's own thread does that, and is blocked meanwhile.
+    #[must_use]
+    pub fn verifying_with(self, worker: Arc<dyn DigestWorker<M>>) -> Self {
+        Self { verifier: Verifier::Worker(worker), ..self }
+    }
+
+    /// Turns off the digests of the state. This member then compares only commands and replies, and does not measure
+    /// the size of the state.
+    #[must_use]
+    pub fn without_verification(self) -> Self {
+        Self { verifier: Verifier::Off, ..self }
+    }
+
+    /// Makes the service [fail](Typed::failure) if it reaches the state of `digest` with other contents. Pass the newest
+    /// digest of the member's previous run.
+    #[must_use]
+    pub fn expecting(self, digest: Option<Digest>) -> Self {
+        Self { expected_digest: digest.map(Arc::new), ..self }
+    }
+
     /// The state of this member, which may be behind that of the cluster.
     pub fn state(&self) -> &M {
         &self.state
     }
 
-    /// Describes the failure if stored data does not fit `M`, or `M` cannot be saved. The node then stops with
-    /// [`Fault::Memory`](iosdb_core::Fault::Memory), and keeps its files.
+    /// Describes the failure if stored data does not fit `M`, if `M` cannot be saved, or if the state differs from that
+    /// of an earlier run. The node then stops with [`Fault::Memory`](iosdb_core::Fault::Memory), and keeps its files.
     pub fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
@@ -157,8 +205,52 @@ impl<M: StateMachine> Typed<M> {
     fn record_change(&mut self, cause: u64, reply: u64) {
         self.revision = self.revision.next();
         self.hash = hash_words([self.hash, cause, reply, self.state.checksum()]);
+        self.inspect_state();
+    }
+
+    /// Called whenever the state has changed or has been loaded.
+    fn inspect_state(&mut self) {
         self.deadline = self.state.deadline();
-        self.size = self.state.size();
+        let size = self.state.size();
+        if size > 0 || self.declared_size.is_some() {
+            self.declared_size = Some(size);
+        }
+        self.compare_with_earlier_run();
+    }
+
+    fn compare_with_earlier_run(&mut self) {
+        let Some(expected) = self.expected_digest.take_if(|digest| digest.position.revision <= self.revision) else {
+            return;
+        };
+        let Position { index, revision, history } = expected.position;
+        if revision != self.revision || history != self.hash {
+            return;
+        }
+        match Summary::of(&self.state) {
+            Ok(summary) if summary.hash == expected.summary.hash => {}
+            Ok(summary) => self.fail(format!(
+                "its state after index {index} differs from that of its previous run. {}. `apply`, `load` or the type \
+                 has changed without a new `VERSION`, or is not deterministic. If the other members run this program, \
+                 the data of this one is wrong: empty its directory, and start it with `join`. Otherwise run the \
+                 previous program, which finds the data intact. To accept the new state instead, run all members once \
+                 with `Config::check_replay` set to false",
+                summary.describe_difference(&expected.summary, &self.state)
+            )),
+            Err(error) => self.fail_to_hash(&error),
+        }
+    }
+
+    /// The size of the state, as far as it is known.
+    fn known_size(&self) -> Option<u64> {
+        self.declared_size.or(self.measured_size)
+    }
+
+    fn fail_to_hash(&mut self, error: &CodecError) {
+        self.fail(format!(
+            "the state of \"{}\" cannot be verified: {error}. Repair its `Serialize`, or set `Config::verify_state` to \
+             false",
+            M::NAME
+        ));
     }
 
     fn fail(&mut self, reason: String) {
@@ -202,6 +294,9 @@ impl<M: StateMachine> Service for Typed<M> {
             _ if self.failure.is_some() => {}
             Ok(Request::Command(command)) => {
                 let context = self.context(position);
+                if M::may_grow(&command) {
+                    self.growth_bytes += request.len() as u64;
+                }
                 let bytes = encode_reply(&self.state.apply(command, &context));
                 self.record_change(xxh3_64(request), xxh3_64(&bytes));
                 reply.extend(bytes);
@@ -210,6 +305,9 @@ impl<M: StateMachine> Service for Typed<M> {
             Ok(Request::Raise(version)) => {
                 self.raise_version(version);
                 self.revision = self.revision.next();
+                if self.failure.is_none() {
+                    self.compare_with_earlier_run();
+                }
             }
             Ok(_) => self.fail(format!("the entry at index {} is not a command", position.index)),
             Err(error) => self.fail_to_read(format_args!("the entry at index {} is {error}", position.index)),
@@ -249,6 +347,10 @@ impl<M: StateMachine> Service for Typed<M> {
 
     fn admit(&self, request: &[u8], binaries: &MemberBinaries) -> Result<(), String> {
         admit::<M>(request, self.version, binaries)
+    }
+
+    fn request_to_raise_version(&self, version: u32) -> Option<Vec<u8>> {
+        Request::<M>::Raise(version).encode().ok()
     }
 
     fn fingerprint(&self) -> u64 {
@@ -300,7 +402,13 @@ impl<M: StateMachine> Service for Typed<M> {
     }
 
     fn blank(&self) -> Self {
-        Self { on_failure: self.on_failure.clone(), catch_panic: self.catch_panic, ..Self::new(self.initial.clone()) }
+        Self {
+            on_failure: self.on_failure.clone(),
+            catch_panic: self.catch_panic,
+            verifier: self.verifier.clone(),
+            expected_digest: self.expected_digest.clone(),
+            ..Self::new(self.initial.clone())
+        }
     }
 
     fn restore(&mut self, part: &[u8]) -> bool {
@@ -317,8 +425,7 @@ impl<M: StateMachine> Service for Typed<M> {
                 self.hash = u64::from_le_bytes(*hash);
                 self.expiry_paused_until = Time(u64::from_le_bytes(*pause_end));
                 if self.failure.is_none() {
-                    self.deadline = self.state.deadline();
-                    self.size = self.state.size();
+                    self.inspect_state();
                 }
             }
             _ => return false,
@@ -367,17 +474,69 @@ impl<M: StateMachine> Costs for Typed<M> {
     fn check_quota(&self, _: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
         let may_grow =
             || matches!(Request::<M>::decode(request), Ok(Request::Command(command)) if M::may_grow(&command));
-        if self.size > self.quota && may_grow() { Err(RequestError::Full { limit: self.quota }) } else { Ok(()) }
+        let is_full = self.known_size().is_some_and(|size| size > self.quota);
+        if is_full && may_grow() { Err(RequestError::Full { limit: self.quota }) } else { Ok(()) }
     }
 
     fn size(&self) -> u64 {
-        self.size.max(self.snapshot_bytes)
+        self.known_size().unwrap_or(0).max(self.snapshot_bytes)
+    }
+
+    fn usage(&self) -> Usage {
+        let used = self.known_size().unwrap_or(self.snapshot_bytes);
+        let limit = if self.quota == u64::MAX { 0 } else { self.quota };
+        Usage { state: Utilization { used, limit }, ..Usage::default() }
     }
 }
 
-impl<M> Integrity for Typed<M> {
+impl<M: StateMachine> Integrity for Typed<M> {
     fn is_corrupt(&self) -> bool {
         self.failure.is_some()
+    }
+
+    fn digest_schedule(&self) -> Option<DigestSchedule> {
+        if matches!(self.verifier, Verifier::Off) || self.failure.is_some() {
+            return None;
+        }
+        let size = self.measured_size.unwrap_or(self.snapshot_bytes);
+        let may_have_crossed_quota = self.declared_size.is_none()
+            && size <= self.quota
+            && size.saturating_add(self.growth_bytes) > self.quota
+            && self.growth_bytes >= size / REMEASURE_DIVISOR;
+        Some(verification::schedule(size, may_have_crossed_quota))
+    }
+
+    fn begin_digest(&mut self, index: Index) {
+        self.growth_bytes = 0;
+        let position = Position { index, revision: self.revision, history: self.hash };
+        match &mut self.verifier {
+            Verifier::Off => {}
+            Verifier::Inline(result) => {
+                *result = Some(Summary::of(&self.state).map(|summary| Digest { position, summary }))
+            }
+            Verifier::Worker(worker) => worker.begin(DigestJob { state: self.state.clone(), position }),
+        }
+    }
+
+    fn take_digest(&mut self) -> Option<StateDigest> {
+        let result = match &mut self.verifier {
+            Verifier::Off => None,
+            Verifier::Inline(result) => result.take(),
+            Verifier::Worker(worker) => worker.take_result(),
+        };
+        let digest = result?.inspect_err(|error| self.fail_to_hash(error)).ok()?;
+        self.measured_size = Some(digest.summary.size);
+        Some(digest.to_message())
+    }
+
+    fn report_difference(&mut self, own: &StateDigest, peer: NodeId, other: &StateDigest) {
+        let mut text = format!("its state after index {} differs from that of {peer}", own.index);
+        if let Some(own) = Digest::from_bytes(&own.details)
+            && let Some(other) = Digest::from_bytes(&other.details)
+        {
+            text += &format!(". {}", own.summary.describe_difference(&other.summary, &self.state));
+        }
+        (self.on_failure)(&text);
     }
 }
 

@@ -17,9 +17,12 @@ pub struct Config {
     pub timeout: Duration,
     /// How long a joining member may take to catch up and become a voter. The default is 10 minutes.
     pub join_timeout: Duration,
-    /// Whether a member fails to start if `apply` executes its log differently than before. The default is `true`. To
-    /// accept the new result, set it to `false` for one run on all members of the cluster.
+    /// Whether a member fails to start if it gets other replies or another state from its data than in its previous run.
+    /// The default is `true`. To accept the new result, set it to `false` for one run on all members of the cluster.
     pub check_replay: bool,
+    /// Whether a member regularly hashes its state, to compare it with the other members and to measure its size. The
+    /// default is `true`. With `false`, only commands and replies are compared, so the state can diverge unnoticed.
+    pub verify_state: bool,
 }
 
 impl Config {
@@ -41,6 +44,6 @@ impl From<ClusterFile> for Config {
     fn from(file: ClusterFile) -> Self {
         let timeout = Duration::from_secs(10);
         let join_timeout = Duration::from_secs(600);
-        Self { file, tls: None, timeout, join_timeout, check_replay: true }
+        Self { file, tls: None, timeout, join_timeout, check_replay: true, verify_state: true }
     }
 }

@@ -46,6 +46,7 @@
 mod backup;
 mod client;
 mod config;
+mod digests;
 mod error;
 mod member;
 

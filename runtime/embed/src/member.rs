@@ -4,6 +4,7 @@ use crate::{
     backup,
     client::{Client, RETRY_INTERVAL, encode, pause},
     config::Config,
+    digests::{self, DigestThread},
     error::Error,
 };
 use iosdb_admin::{Cluster, doctor, new_disk};
@@ -22,7 +23,7 @@ use iosdb_server::{
     health::{self, Check},
     lifecycle::{self, JoinTarget, ServerBinary},
 };
-use iosdb_typed::{Request, StateMachine, Typed, decode_reply};
+use iosdb_typed::{Digest, Request, StateMachine, Typed, decode_reply};
 use std::{
     any::Any,
     fs,
@@ -109,7 +110,8 @@ impl<M: StateMachine + Send + 'static> Member<M> {
     /// - [`Error::Start`]: the member cannot open its data directory or its ports.
     /// - [`Error::Join`]: the member could not join within [`Config::join_timeout`].
     /// - [`Error::Backup`]: the file of [`Start::Restore`] cannot be read.
-    /// - [`Error::Stopped`]: the member stopped while starting, for example because `apply` panicked.
+    /// - [`Error::Stopped`]: the member stopped while starting, for example because `apply` panicked, or because its
+    ///   state differs from that of its previous run.
     pub fn start(config: &Config, id: u8, data: impl AsRef<Path>, start: Start) -> Result<Self, Error> {
         let mut config = config.clone();
         let id = NodeId(id);
@@ -125,21 +127,47 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let others = config.file.members.iter().filter(|member| member.id != id).map(|member| member.client.clone());
         let others = Cluster { endpoints: others.collect(), ..config.cluster() };
         let deadline = now() + config.join_timeout.into();
-        let binary =
-            &mut EmbeddedBinary::<M> { settings: &settings, start: &start, others, deadline, machine: PhantomData };
         let marker = Some(data.join(BOOTSTRAP_FILE)).filter(|path| start == Start::Auto && path.exists());
         let intent = Intent {
             own_addresses: config.file.options.addresses.get(&id).cloned().unwrap_or_default(),
             repeats_takeover: config.file.repeat_force_new_cluster,
             ..start.intent(marker.is_some(), rejoins)
         };
-        lifecycle::prepare(binary, data, intent)?;
+        let checks_digest = config.check_replay && config.verify_state && !intent.is_first_start && marker.is_none();
+        let stored_digest = if checks_digest { digests::read_stored(data) } else { None };
+        let mut binary = EmbeddedBinary::<M> {
+            settings: &settings,
+            start: &start,
+            others,
+            deadline,
+            stored_digest,
+            machine: PhantomData,
+        };
+        lifecycle::prepare(&mut binary, data, intent)?;
+        let service = binary.service();
         let removed = marker.map_or(Ok(()), fs::remove_file);
         removed.map_err(|error| ServerError::System { operation: "remove the file `bootstrap`", error })?;
 
+        let member = Self::run(&config, settings, service)?;
+        while !rejoins && Directory::is_joining(data) {
+            member.client.check_running()?;
+            if now() >= deadline {
+                return Err(Error::Join(
+                    "this disk has no vote yet; `ios doctor` says why, and `restart` tries again".into(),
+                ));
+            }
+            pause(RETRY_INTERVAL);
+        }
+        Ok(member)
+    }
+
+    /// Starts the member's threads on a prepared data directory, and waits until it has been opened.
+    fn run(config: &Config, settings: ServerConfig, service: Typed<M>) -> Result<Self, Error> {
+        let id = settings.node;
+        let data = settings.data.clone();
         // The client starts with this member's address only. It learns the others from this member, whose membership is
         // more current than the file.
-        let own_address = &config.file.member(id).expect("checked above").client;
+        let own_address = &config.file.member(id).expect("checked by `check_settings`").client;
         let cluster = Cluster { endpoints: vec![own_address.clone()], ..config.cluster() };
         let mut client = Client::of(cluster.clone())?;
         let (is_running, running) = monitor(());
@@ -147,8 +175,15 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let failure = Arc::new(OnceLock::new());
         let end = client.exit_result.clone();
         let failure_slot = failure.clone();
-        let service = Typed::<M>::default().on_failure(move |reason| _ = failure_slot.set(reason.to_owned()));
+        let service = service.on_failure(move |reason| _ = failure_slot.set(reason.to_owned()));
         let service = service.catching_panics(|query| catch_unwind(AssertUnwindSafe(query)).ok());
+        let thread_error = |error| ServerError::System { operation: "start a thread", error };
+        let digest_thread = config.verify_state.then(|| DigestThread::start(format!("digests-{id}"), &data));
+        let digest_thread = digest_thread.transpose().map_err(thread_error)?.map(Arc::new);
+        let service = match &digest_thread {
+            Some(thread) => service.verifying_with(thread.clone()),
+            None => service.without_verification(),
+        };
         // Starting replays the log, so a panic in `apply` can happen here.
         let server = catch_unwind(AssertUnwindSafe(|| {
             Server::start_with_doctor(settings, service, doctor::console_diagnostics)
@@ -159,25 +194,21 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let local_reads = server.local_reads();
         let stopper = server.stopper();
         let await_exit = move || {
-            _ = end.set(explain_exit(server.join(), failure.get()));
+            let exit = server.join();
+            digest_thread.iter().for_each(|thread| thread.finish());
+            if matches!(exit, Ok(ExitReason::Fenced(Fault::State { .. }))) {
+                digests::remove_stored(&data);
+            }
+            _ = end.set(explain_exit(exit, failure.get()));
             drop(is_running);
         };
         if let Err(error) = thread::Builder::new().name(format!("end-of-{id}")).spawn(await_exit) {
             stopper.stop();
-            return Err(ServerError::System { operation: "start a thread", error }.into());
+            return Err(thread_error(error).into());
         }
 
         let member = Self { id, client, leaders, local_reads, stopper, observer };
         member.await_status(&cluster)?;
-        while !rejoins && Directory::is_joining(data) {
-            member.client.check_running()?;
-            if now() >= deadline {
-                return Err(Error::Join(
-                    "this disk has no vote yet; `ios doctor` says why, and `restart` tries again".into(),
-                ));
-            }
-            pause(RETRY_INTERVAL);
-        }
         Ok(member)
     }
 
@@ -222,7 +253,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
     }
 
     /// A health check for alerts, like `/health` of the store. It checks that the member is [ready](Member::ready),
-    /// that its log has free capacity, and that its certificates are valid.
+    /// that its state is within the quota, that its log has free capacity, and that its certificates are valid.
     ///
     /// # Errors
     /// Returns [`Error::Unhealthy`] with the failed checks, or [`Error::Stopped`].
@@ -359,6 +390,8 @@ struct EmbeddedBinary<'a, M> {
     start: &'a Start,
     others: Cluster,
     deadline: Time,
+    /// The digest that the state must reproduce.
+    stored_digest: Option<Digest>,
     machine: PhantomData<M>,
 }
 
@@ -397,6 +430,10 @@ impl<M: StateMachine + Send> ServerBinary for EmbeddedBinary<'_, M> {
 
     fn keep_waiting(&mut self, reason: &str) -> Result<(), Error> {
         if now() < self.deadline { Ok(()) } else { Err(Error::Join(reason.to_owned())) }
+    }
+
+    fn service(&self) -> Typed<M> {
+        Typed::default().expecting(self.stored_digest.clone())
     }
 
     fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Typed<M>>, Error> {
@@ -445,6 +482,12 @@ fn explain_exit(exit: thread::Result<ExitReason>, failure: Option<&String>) -> R
     let reason = match (exit, failure) {
         (Ok(ExitReason::Stopped | ExitReason::Fenced(Fault::Removed { .. })), _) => return Ok(()),
         (Ok(ExitReason::Fenced(Fault::Memory)), Some(reason)) => reason.clone(),
+        (Ok(ExitReason::Fenced(Fault::State { .. })), Some(difference)) => format!(
+            "{difference}. Either `apply` or the type has changed without a new `VERSION`, or `apply` is not \
+             deterministic (a clock, the order of a HashMap). First start each stopped member with the previous \
+             program, which rebuilds the state from its own data. If this member stops again while a majority of the \
+             others runs, empty its directory, and start it with `join`"
+        ),
         (Ok(ExitReason::Fenced(Fault::State { index })), _) => format!(
             "up to index {index}, its replies or checksums differ from those of other members. Either `apply` is not \
              deterministic (a HashMap, a clock, a field that is not saved), or it has changed without a new `VERSION`. \

@@ -61,8 +61,12 @@ pub(crate) fn is_serving(report: &Report) -> bool {
 pub fn health(report: &Report) -> [Check; 4] {
     let alarm = |kind| {
         let is_raised = report.usage.alarms.iter().any(|alarm| alarm.kind == kind);
-        let is_full = kind == AlarmKind::NoSpace && conditions::QUOTA_EXCEEDED.describe(report).is_some();
-        (is_raised || is_full).then(|| format!("ALARM {kind}"))
+        let full = conditions::QUOTA_EXCEEDED.describe(report).filter(|_| kind == AlarmKind::NoSpace);
+        // The clients of the store expect etcd's text. An embedded service has no alarms, and gets the explanation.
+        if report.service_versions.is_some() {
+            return full;
+        }
+        (is_raised || full.is_some()).then(|| format!("ALARM {kind}"))
     };
     [
         Check { name: "NOSPACE", failure: alarm(AlarmKind::NoSpace) },

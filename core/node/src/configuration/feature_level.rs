@@ -25,6 +25,9 @@ pub const SHORT_REVISIONS_FEATURE_LEVEL: u32 = 2;
 /// The feature level that adds [reordered snapshots](crate::service::Costs::reorder_snapshot), and with them the
 /// [larger capacity](crate::Options::upgraded_capacity).
 pub const LARGE_CAPACITY_FEATURE_LEVEL: u32 = 2;
+/// The feature level of the binaries that can read a [digest](crate::message::StateDigest). Digests are not logged, so
+/// two such binaries exchange them whatever the level of their cluster is.
+pub const DIGESTS_FEATURE_LEVEL: u32 = 2;
 /// The highest feature level that this binary supports.
 pub const NEWEST_FEATURE_LEVEL: u32 = 2;
 /// A feature level that adds nothing. The simulator gives a node this level in its [`Options`](crate::Options) to

@@ -31,7 +31,7 @@ pub use handshake::{
 };
 pub use peer::{
     AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRejection, PeerMessage,
-    PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown, VoteRequest,
+    PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, StateDigest, Unknown, VoteRequest,
 };
 pub use report::{
     Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, ListenerKind, ListenerReport, Rejections, Report,

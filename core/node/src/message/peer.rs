@@ -4,7 +4,7 @@ use crate::{
     batch::Batch,
     caller::Caller,
     configuration::{Change, binary::BinaryInfo, capacity::Capacity, feature_level, membership::Addresses},
-    ids::{ClusterId, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, View},
+    ids::{ClusterId, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, Revision, View},
     message::{
         SnapshotMeta, StartupOptions,
         lineage::{Lineage, RecoveredVotes, Sighting, Start},
@@ -272,6 +272,23 @@ pub enum PeerMessage<P = Batch> {
         /// The sender's longest recent sync; `None` if its disk has failed.
         sync: Option<Nanos>,
     },
+    /// A follower's newest digest, for its leader. Version 1.0.0-rc.3 cannot read this message, and never gets it.
+    StateDigest(Box<StateDigest>),
+    /// The leader's digest of a state for which the receiver has reported another one. The receiver must stop.
+    DigestDiffers(Box<StateDigest>),
+}
+
+/// A hash of a service's whole state, for a service whose [fingerprint](crate::service::Service::fingerprint) does not
+/// cover that state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StateDigest {
+    /// Identifies the state.
+    pub revision: Revision,
+    /// An index after which the state had that revision. Members may choose different indexes for one state.
+    pub index: Index,
+    pub hash: u64,
+    /// Lets the service tell where two states differ. Only the service knows the meaning of these bytes.
+    pub details: Bytes,
 }
 
 /// The sender's state at the time of a ping.
@@ -532,6 +549,8 @@ impl<P> PeerMessage<P> {
             | PeerMessage::SnapshotOffer { .. }
             | PeerMessage::SnapshotAck { .. }
             | PeerMessage::Diverged { .. }
+            | PeerMessage::StateDigest(_)
+            | PeerMessage::DigestDiffers(_)
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::Forward { .. }
             | PeerMessage::Forwarded { .. }

@@ -36,6 +36,8 @@ impl<S: Service> Node<S> {
                 return self.shutdown_snapshot_progress_at = None;
             }
             self.shutdown_snapshot_progress_at = Some(self.now);
+            // The next binary can then check that it has loaded the same state.
+            self.begin_digest();
             self.begin_snapshot(out, self.applied);
         } else if self.journal.wants_block() {
             self.shutdown_snapshot_progress_at = Some(self.now);

@@ -48,9 +48,21 @@ impl<S: Service> Node<S> {
                 &mut batch.commands_with_callers().filter_map(|(caller, command)| Some((caller, command.payload()?)));
             let time =
                 batch.timestamp().map(|timestamp| self.machine.service().execution_time(timestamp.time, requests));
+            let schedule = self.machine.service().digest_schedule();
+            let digest =
+                schedule.filter(|schedule| self.digests.ends_interval(schedule, self.machine.log_time(), batch));
+            let time = time.map(|time| digest.map_or(time, |digest| time + digest.pause));
             batches.pending.extend(time.filter(|time| *time > self.config.options.heartbeat).map(|time| (index, time)));
         }
         if batches.pending.len() > pending_before {
+            self.update_tolerated_silence(self.now);
+        }
+    }
+
+    /// Announces that this step blocks for about `pause`, and that the other members do the same at about this time.
+    pub(super) fn expect_pause(&mut self, pause: Nanos) {
+        if pause > self.config.options.heartbeat {
+            self.long_batches.pending.push_front((self.applied, pause));
             self.update_tolerated_silence(self.now);
         }
     }

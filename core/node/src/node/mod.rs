@@ -18,6 +18,8 @@ mod announcements;
 mod availability;
 pub mod backup;
 mod clocks;
+mod digests;
+mod first_version;
 mod freshness;
 pub(crate) mod histogram;
 mod last_snapshot;
@@ -65,6 +67,7 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use announcements::Announcements;
 use availability::Availability;
 pub use availability::{Unavailability, Unavailable};
+use digests::Digests;
 use freshness::Freshness;
 use long_batches::LongBatches;
 use memory::MemoryChecks;
@@ -160,6 +163,7 @@ pub struct Node<S> {
     machine: Machine<S>,
     memory_checks: MemoryChecks,
     scrubber: Option<Scrubber>,
+    digests: Digests,
     /// All entries up to this index have been executed.
     applied: Index,
     long_batches: LongBatches,
@@ -284,6 +288,7 @@ impl<S: Service> Node<S> {
         let scrubber = Scrubber::new(now, config.options.scrub_pause).inspect(|_| journal.enable_snapshot_read_back());
         let mut node = Self {
             scrubber,
+            digests: Digests::default(),
             watches: Watches::new(config.options.watch_memory),
             check_debts: (now, Debts::new(&config.options.limits)),
             config,
@@ -834,6 +839,8 @@ impl<S: Service> Node<S> {
         if let Some(floor) = self.revision_floor {
             self.enforce_revision_floor(floor);
         }
+        self.enforce_first_version();
+        self.advance_digests();
         let applied = self.applied;
         self.with_context(out, |replica, context| replica.evict(context, applied));
         if self.phase == Phase::Running {
@@ -963,6 +970,7 @@ impl<S: Service> Node<S> {
             if !self.check_before_execution(index) {
                 return;
             }
+            self.digest_before_execution(index);
             let work_before = self.machine.service().work();
             let revision_before = self.machine.revision();
             let batch = self.replica.member.log().committed(index).expect("everything up to the commit index is here");

@@ -38,6 +38,7 @@ impl<S: Service> Node<S> {
             self.revision_floor = None;
         }
         let origin = self.origin();
-        self.replica.revision_raise = requests.map(|(caller, requests)| RevisionRaise { origin, caller, requests });
+        self.replica.revision_raise =
+            requests.map(|(caller, requests)| RevisionRaise { origin, caller, requests, is_first_entry: false });
     }
 }

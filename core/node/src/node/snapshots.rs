@@ -240,6 +240,7 @@ impl<S: Service> Node<S> {
             self.watches.observe_changes(self.machine.service());
             self.applied = meta.index;
             self.memory_checks.state_hash = meta.state_hash;
+            self.digests.on_snapshot_installed();
             self.with_context(out, |replica, context| replica.install(context, meta, history));
         } else {
             let index = meta.index;

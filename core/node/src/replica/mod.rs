@@ -305,6 +305,8 @@ impl Replica {
                 );
             }
             PeerMessage::Diverged { index, state_hash } => self.divergence_reported(context, from, index, state_hash),
+            PeerMessage::StateDigest(digest) => self.digest_received(context, from, *digest),
+            PeerMessage::DigestDiffers(digest) => self.digest_difference_reported(context, from, *digest),
             PeerMessage::Fetch { nonce, from: first, to, chunks, .. } => {
                 self.fetch_received(context, from, nonce, (first, to), chunks)
             }

@@ -10,8 +10,8 @@ use crate::{
         permissions::{Action, AuthStatus, Denial, UserLimits},
     },
     configuration::{Configuration, capacity::Capacity},
-    ids::Revision,
-    message::{Usage, Utilization},
+    ids::{Index, NodeId, Revision},
+    message::{StateDigest, Usage, Utilization},
     service::work::Work,
     time::{Nanos, Time, unix_time::UnixTime},
 };
@@ -286,4 +286,34 @@ pub trait Integrity {
     fn is_corrupt(&self) -> bool {
         false
     }
+
+    /// How often the members should compare [digests](StateDigest) of their states. `None` if the service has no
+    /// digests, because its [fingerprint](Service::fingerprint) covers the whole state. Called at every step.
+    fn digest_schedule(&self) -> Option<DigestSchedule> {
+        None
+    }
+
+    /// Begins a digest of the current state, which is that after `index`. The work may continue on another thread. There
+    /// is one digest at a time, and the result may be taken from a [blank](Service::blank) copy of this service.
+    fn begin_digest(&mut self, _index: Index) {}
+
+    /// Returns the digest once it is finished.
+    fn take_digest(&mut self) -> Option<StateDigest> {
+        None
+    }
+
+    /// Called before the node stops because its digest differs from that of `peer`, so that the service can explain the
+    /// difference. `other` may contain anything.
+    fn report_difference(&mut self, _own: &StateDigest, _peer: NodeId, _other: &StateDigest) {}
+}
+
+/// When a service wants to compute a digest, and what that costs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DigestSchedule {
+    /// The shortest time between two digests at which they are a small share of the work.
+    pub interval: Nanos,
+    /// An estimate of how long [`Integrity::begin_digest`] blocks the node.
+    pub pause: Nanos,
+    /// Whether the service needs a digest now, for example because it measures the size of the state with it.
+    pub is_urgent: bool,
 }

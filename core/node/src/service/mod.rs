@@ -25,7 +25,7 @@ pub(crate) mod tape;
 
 pub use backup_filter::{BackupFilter, BackupPartFilter};
 pub use capture::{Capture, Captured};
-pub use features::{Activity, Costs, Integrity, Permissions, Timed, Watchable};
+pub use features::{Activity, Costs, DigestSchedule, Integrity, Permissions, Timed, Watchable};
 pub use session::{
     CommandResult, IN_FLIGHT_MAX, Lifetimes, Machine, SnapshotPart, TimestampFilter, classify_snapshot_part,
 };
@@ -197,7 +197,14 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
         Ok(())
     }
 
-    /// A hash of the whole state, maintained incrementally. Equal states have equal fingerprints.
+    /// The request that raises the [version](Service::version) to `version`. It must advance the revision. The leader
+    /// of a new cluster proposes it, so that the cluster begins with the version of its binaries.
+    fn request_to_raise_version(&self, _version: u32) -> Option<Vec<u8>> {
+        None
+    }
+
+    /// A hash of the whole state, maintained incrementally. Equal states have equal fingerprints. If it cannot cover
+    /// the whole state, implement [`Integrity::digest_schedule`] too.
     fn fingerprint(&self) -> u64;
 
     /// Starts a snapshot: [`Service::snapshot_next`] returns the state as it is now, regardless of later changes.

@@ -228,6 +228,8 @@ fn is_state_message(message: &PeerMessage) -> bool {
             | PeerMessage::SnapshotAck { .. }
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::Diverged { .. }
+            | PeerMessage::StateDigest(_)
+            | PeerMessage::DigestDiffers(_)
     )
 }
 

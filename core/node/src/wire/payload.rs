@@ -191,6 +191,8 @@ impl<P> PeerMessage<P> {
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
             PeerMessage::Clock(ref reading) => PeerMessage::Clock(reading.clone()),
+            PeerMessage::StateDigest(ref digest) => PeerMessage::StateDigest(digest.clone()),
+            PeerMessage::DigestDiffers(ref digest) => PeerMessage::DigestDiffers(digest.clone()),
             PeerMessage::Ping(ping) => PeerMessage::Ping(ping),
             PeerMessage::Pong { ping, pause, sync } => PeerMessage::Pong { ping, pause, sync },
             PeerMessage::ClusterQuery(ref message) => PeerMessage::ClusterQuery(message.clone()),

@@ -231,7 +231,13 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Clock(ClockReading { unix_ns: 9, steady_for: Nanos(8), sent: Some(Time(7)), echo: None }.into()),
         PeerMessage::Ping(PING),
         PeerMessage::Pong { ping: PING, pause: Nanos(4), sync: Some(Nanos(5)) },
+        PeerMessage::StateDigest(state_digest()),
+        PeerMessage::DigestDiffers(state_digest()),
     ]
+}
+
+fn state_digest() -> Box<StateDigest> {
+    Box::new(StateDigest { revision: Revision(9), index: Index(64), hash: 0x5eed, details: Bytes::from_static(b"ab") })
 }
 
 pub(super) fn requests() -> Vec<ClientRequest> {

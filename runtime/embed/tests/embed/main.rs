@@ -7,6 +7,7 @@ mod handle;
 mod mistakes;
 mod page;
 mod upgrades;
+mod verification;
 mod waiting;
 
 use iosdb_embed::{Config, Error, Member, Start, StateMachine};

@@ -7,14 +7,16 @@ use crate::{
 };
 use bank::Bank;
 use iosdb_embed::{Client, CodecError, Context, NodeId, Saved, Start, StateMachine, decode, encode};
-use iosdb_sim::{Random, Request, Simulation};
+use iosdb_sim::{News, Random, Request, Simulation};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     env, fs,
     io::{BufRead, BufReader, Lines, Write},
+    panic::{AssertUnwindSafe, catch_unwind},
     process::{Child, ChildStdout, Command, Stdio},
     thread,
+    time::Duration,
 };
 
 const PAGE: &str = include_str!("../../../../docs/recipes/your-own-service.md");
@@ -61,7 +63,13 @@ impl Process {
         Self(child, output)
     }
 
-    fn send_request(&mut self, line: &str) -> String {
+    /// Lets a process that reads its input until the end stop cleanly.
+    pub fn close_input_and_wait(mut self) {
+        drop(self.0.stdin.take());
+        self.0.wait().unwrap();
+    }
+
+    pub fn send_request(&mut self, line: &str) -> String {
         writeln!(self.0.stdin.as_ref().unwrap(), "{line}").unwrap();
         self.1.next().unwrap().unwrap()
     }
@@ -185,6 +193,36 @@ fn the_simulator_shrinks_the_bug_to_one_typed_command() {
     assert_eq!(text.matches("propose Transfer from=").count(), 1, "{text}");
     assert!(simulation.run(&text.parse().unwrap()).violation.unwrap().text.contains("the invariant is false"));
     assert!(simulation.diagram(&shrunk.scenario).contains(r#""asked":"propose Transfer from="#));
+}
+
+#[test]
+fn shrinking_has_a_time_limit_and_the_failure_still_shows_the_requests() {
+    let simulation = simulation(0).shrinking_for(Duration::ZERO);
+    let shrunk = simulation.shrink(&"workload ops=30".parse().unwrap()).unwrap();
+    assert!(shrunk.is_budget_exhausted && shrunk.runs <= 2, "{shrunk:?}");
+    assert!(simulation.run(&shrunk.scenario).violation.is_some());
+    let panic = catch_unwind(AssertUnwindSafe(|| simulation.check(0..5))).unwrap_err();
+    let message = panic.downcast_ref::<String>().unwrap();
+    assert!(message.contains(" propose Transfer from="), "{message}");
+}
+
+/// The failure is in the simulated client, so it does not occur with explicit requests.
+#[test]
+fn a_slow_search_shows_its_progress_and_random_requests_are_listed() {
+    if env::var_os(MEMBER_VARIABLE).is_some() {
+        let client = |random: &mut Random, news: News<Bank>| {
+            thread::sleep(Duration::from_millis(if news.replies.is_empty() { 0 } else { 300 }));
+            assert!(news.replies.is_empty(), "a client has got a reply");
+            Request::Write(transfer(random.below(4), 9, 1))
+        };
+        return Simulation::interactive(client, |_| {}).shrinking_for(Duration::from_secs(4)).check(0..1);
+    }
+    let output = Process::command(&Site::new(1, ""), 0, "none").current_dir(".").output().unwrap();
+    let text = String::from_utf8_lossy(&output.stderr);
+    for expected in ["shrinking it for at most 4s", " runs, the failing scenario has ", "\n# at ", " propose Transfer "]
+    {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::{
 };
 use iosdb_core::service::Service;
 use iosdb_embed::{Client, Config, Context, Effect, Member, Nanos, NodeId, Start, StateMachine, Time};
-use iosdb_sim::{Random, Request, Simulation};
+use iosdb_sim::{Applied, Random, Request, Simulation};
 use iosdb_typed::Typed;
 use queue::{Queue, Reply};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -197,11 +197,13 @@ fn three_processes_are_upgraded_under_load_and_can_roll_back_until_the_version_i
 fn restarts_backups_and_takeovers_keep_the_version() {
     let version = |member: &Member<Second>| eventually(|| member.members().ok()?.versions).cluster;
     let site = Site::new(3, "");
-    let [first, second, absent] = [0, 1, 2].map(|id| site.start::<Second>(id, Start::Bootstrap).unwrap());
-    first.propose(Command::Push("job".into())).unwrap();
+    let old = [0, 1, 2].map(|id| site.start::<Queue>(id, Start::Bootstrap).unwrap());
+    old[0].propose(queue::Command::Push("job".into())).unwrap();
+    drop(old);
+    let [first, second, absent] = [0, 1, 2].map(|id| site.start::<Second>(id, Start::Restart).unwrap());
     first.backup(site.path("before")).unwrap();
     assert_fails(first.raise_version(3), "version 3 is missing at");
-    eventually(|| first.members().ok()?.versions.filter(|versions| versions.members.len() == 3));
+    eventually(|| first.members().ok()?.versions.filter(|versions| versions.members.values().eq(&[2; 3])));
     // A member that is down does not block the call. Its data directory then lacks the new version, but its peers still
     // reject the old binary.
     drop(absent);
@@ -220,6 +222,43 @@ fn restarts_backups_and_takeovers_keep_the_version() {
     assert_eq!(version(&copy.start(0, restore).unwrap()), 2);
     let rollback = Site::new(1, "");
     assert_eq!(rollback.start::<Queue>(0, Start::Restore(site.path("before"))).unwrap().query(()).unwrap(), 1);
+}
+
+#[test]
+fn only_a_new_cluster_begins_with_the_lowest_version_of_its_members() {
+    // Version 2 trims the body of a job.
+    let first_body = |member: &Member<Second>| {
+        member.propose(Command::Push(" job".into())).unwrap();
+        let Ok(Reply::Claimed(job)) = member.propose(Command::Claim(Nanos::secs(600))) else { panic!() };
+        job.body
+    };
+    let site = Site::new(3, "");
+    let members = [0, 1, 2].map(|id| site.start::<Second>(id, Start::Bootstrap).unwrap());
+    assert_eq!(first_body(&members[0]), "job");
+
+    let site = Site::new(3, "");
+    let members = [0, 1].map(|id| site.start::<Second>(id, Start::Bootstrap).unwrap());
+    let _old = site.start::<Queue>(2, Start::Bootstrap).unwrap();
+    assert_eq!(first_body(&members[0]), " job");
+
+    // This cluster has never had a command.
+    let site = Site::new(1, "");
+    site.start::<Queue>(0, Start::Bootstrap).unwrap().backup(site.path("backup")).unwrap();
+    assert_eq!(first_body(&site.start(0, Start::Restart).unwrap()), " job");
+    let copy = Site::new(1, "");
+    assert_eq!(first_body(&copy.start(0, Start::Restore(site.path("backup"))).unwrap()), " job");
+}
+
+#[test]
+fn a_simulated_cluster_runs_every_command_with_the_version_of_its_binary() {
+    let check = |applied: Applied<Second>| assert_eq!(applied.context.version, 2);
+    let simulation = Simulation::interactive(|random, _| request(random), check);
+    assert_eq!(simulation.find(0..5).map(|run| (run.seed, run.violation)), None);
+    // The first leader crashes before or after its raise is chosen.
+    for event in ["proposes", "accepts", "chooses", "applies"] {
+        let text = format!("workload ops=5\nwhen any {event} crash it power for=100ms");
+        assert_eq!(simulation.run(&text.parse().unwrap()).violation, None);
+    }
 }
 
 #[test]
@@ -384,7 +423,7 @@ fn a_correct_upgrade_passes() {
 #[test]
 #[ignore = "nightly"]
 fn a_correct_upgrade_passes_many_seeds() {
-    assert_eq!(upgrade::<NONE>().find(5..100).map(|run| (run.seed, run.violation)), None);
+    assert_eq!(upgrade::<NONE>().find(5..1000).map(|run| (run.seed, run.violation)), None);
 }
 
 #[test]
@@ -398,7 +437,7 @@ fn seeds_reach_the_new_command_with_and_without_an_upgrade() {
 
 #[test]
 fn the_simulator_finds_each_change_that_does_not_wait_for_its_version() {
-    let text = "upgrade n0\nupgrade n1\nupgrade n2\ncrash all for=10ms\nwait 2s
+    let text = "wait 2s\nupgrade n0\nupgrade n1\nupgrade n2\ncrash all for=10ms\nwait 2s
         c0 propose Push \" job\"\nc0 propose Claim 50ms\nc0 propose Pause true";
     for (simulation, message) in [
         (upgrade::<EARLY_RULE>(), "Give the type a new `VERSION`"),

@@ -363,6 +363,13 @@ fn log_nearly_full(report: &Report) -> Option<String> {
 fn quota_exceeded(report: &Report) -> Option<String> {
     let state @ Utilization { used, limit } = report.usage.state;
     let sentence = || {
+        if report.service_versions.is_some() {
+            return format!(
+                "the state has {used} bytes, which is above its quota of {limit}{}. Only commands for which `may_grow` \
+                 is true are rejected, so the members may run out of memory",
+                quota_origin(report)
+            );
+        }
         format!("the store is full: it holds {used} bytes, and refuses to grow above {limit}{}", quota_origin(report))
     };
     state.exceeds(100).then(sentence)

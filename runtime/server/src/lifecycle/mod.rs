@@ -42,6 +42,11 @@ pub trait ServerBinary: Send {
         Ok(())
     }
 
+    /// The empty service with which a takeover executes the log.
+    fn service(&self) -> Self::Service {
+        Self::Service::default()
+    }
+
     /// The state to restore.
     fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Self::Service>, Self::Error>;
 
@@ -185,7 +190,7 @@ impl<P: ServerBinary> Driver<'_, P> {
                 );
                 Ok(())
             }
-            Step::TakeOver => force_new_cluster::<P>(&config),
+            Step::TakeOver => force_new_cluster::<P>(&config, self.binary.service()),
             Step::IgnoreForce => {
                 tracing::warn!(
                     "--force-new-cluster is ignored, because the previous start had it too. Remove it. To take over \
@@ -239,9 +244,9 @@ fn wait_for_callers(config: &ServerConfig) -> Result<Vec<Handshake>, ServerError
     Ok(session.received().to_vec())
 }
 
-fn force_new_cluster<P: ServerBinary>(config: &ServerConfig) -> Result<(), ServerError> {
+fn force_new_cluster<P: ServerBinary>(config: &ServerConfig, service: P::Service) -> Result<(), ServerError> {
     let attempt = || {
-        let takeover = Takeover::<P::Service>::begin(config, bind_peers(config)?)?;
+        let takeover = Takeover::begin(config, service, bind_peers(config)?)?;
         let dead = takeover.survivor.missing;
         takeover.check(dead)?;
         takeover.describe_loss().iter().for_each(|line| tracing::warn!("{line}"));

@@ -37,9 +37,10 @@ pub struct Takeover<S> {
     callers: HandshakeSession,
 }
 
-impl<S: Service + Default + Send> Takeover<S> {
-    /// Reads the disk, and exchanges handshakes with all members. `sockets` are the ports on which it responds to them.
-    pub fn begin(config: &ServerConfig, sockets: Vec<BoundSocket>) -> Result<Self, TakeoverError> {
+impl<S: Service + Send> Takeover<S> {
+    /// Reads the disk into the empty `service`, and exchanges handshakes with all members. `sockets` are the ports on
+    /// which it responds to them.
+    pub fn begin(config: &ServerConfig, service: S, sockets: Vec<BoundSocket>) -> Result<Self, TakeoverError> {
         let data = config.data.clone();
         let mut directory = Directory::open(&data).map_err(ServerError::Directory)?;
         // Reading the disk may take seconds. Another member must not begin a takeover of its own meanwhile.
@@ -47,7 +48,7 @@ impl<S: Service + Default + Send> Takeover<S> {
             identity_in(&mut directory).ok().map(|identity| directory.metadata().starting_handshake(&identity));
         let taking_over = starting.map(|own| Handshake { state: MemberState::TakingOver, details: None, ..own });
         let mut callers = listen_for_peers(config, sockets, taking_over)?;
-        let survivor = callers.respond_during(|| read_survivor(config, &mut directory))?;
+        let survivor = callers.respond_during(|| read_survivor(config, service, &mut directory))?;
         callers
             .query(survivor.handshake.clone(), survivor.probes())
             .map_err(system_error("query the other members"))?;
@@ -100,7 +101,7 @@ pub(super) fn clone_cluster<S: Service + Default>(
     addresses: Addresses,
 ) -> Result<(), ServerError> {
     let mut directory = Directory::open(&config.data)?;
-    let survivor = read_survivor::<S>(config, &mut directory).map_err(|error| match error {
+    let survivor = read_survivor(config, S::default(), &mut directory).map_err(|error| match error {
         TakeoverError::Server(error) => error,
         error => system_error("make a separate cluster from this data directory")(io::Error::other(error.to_string())),
     })?;
@@ -110,13 +111,14 @@ pub(super) fn clone_cluster<S: Service + Default>(
     replace_disk(&config.data, &mut directory, &configuration, state, &metadata)
 }
 
-fn read_survivor<S: Service + Default>(
+fn read_survivor<S: Service>(
     config: &ServerConfig,
+    service: S,
     directory: &mut Directory,
 ) -> Result<Survivor<S>, TakeoverError> {
     let genesis = directory.genesis(&config.configuration);
     let mut metadata = directory.metadata();
-    let disk = SurvivingDisk::read(&genesis, &config.options, S::default(), directory);
+    let disk = SurvivingDisk::read(&genesis, &config.options, service, directory);
     let disk = disk.map_err(|error| ServerError::Open { data: config.data.clone(), error })?;
     let members = disk.identity.entered.as_ref().map_or(genesis.members(), |epoch| &epoch.spec.members);
     for (id, configured) in config.options.addresses.iter().filter(|(id, _)| members.contains(id)) {

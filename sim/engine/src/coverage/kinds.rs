@@ -52,13 +52,14 @@ macro_rules! kinds {
 }
 
 kinds! {
-    // `ClusterQuery` is not a goal: only the real runtime sends it, and the simulator does not run that code.
+    // `ClusterQuery` is not a goal: only the real runtime sends it, and the simulator does not run that code. The store has
+    // no digests.
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
         Probe ProbeAck ForwardChange ChangeReply Progress Clock Ping Pong Challenge ChallengeAck Forked
-    } never { ClusterQuery };
+    } never { ClusterQuery StateDigest DigestDiffers };
     ForwardOutcome { Proposed Rejected Overloaded Received } never { Invalid };
     // The lifecycle's `Gate` closes a connection to another cluster before any `Hello` is sent. The other `never`
     // variants are rare.

@@ -12,9 +12,8 @@ use iosdb_core::{Nanos, Time, service::Access};
 
 const DOWNTIME: Nanos = Nanos::millis(10);
 
-/// Adds the operator's actions to a generated scenario. The cluster is first raised to the version of the binary that
-/// it starts with. Any request may be rejected or lost, so each is repeated. Returns the scenario unchanged if the
-/// result would be invalid.
+/// Adds the operator's actions to a generated scenario. Any request may be rejected or lost, so each is repeated.
+/// Returns the scenario unchanged if the result would be invalid.
 pub(crate) fn with_upgrade_actions(scenario: &Scenario, old_version: Option<u32>, version: u32) -> Scenario {
     let at = |percent: u64, action| Line { condition: Condition::At(Time(scenario.run.0 / 100 * percent)), action };
     let raises = |percents: [u64; 3], version: u32| {
@@ -31,9 +30,6 @@ pub(crate) fn with_upgrade_actions(scenario: &Scenario, old_version: Option<u32>
     };
     let mut extended = scenario.clone();
     let first_version = old_version.unwrap_or(version);
-    if first_version > 1 {
-        extended.plan.extend(raises([10, 25, 40], first_version));
-    }
     if old_version.is_some() {
         let nodes: Vec<_> = scenario.cluster.members().into_iter().map(Target::Node).collect();
         let steps: Vec<_> = [true, false, true].iter().flat_map(|new| nodes.iter().map(|node| (*node, *new))).collect();

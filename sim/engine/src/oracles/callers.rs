@@ -5,7 +5,10 @@
 //! like a session that the gateway shares among its clients.
 
 use super::{Event, Kind, Verdict, model_check::WriteKey};
-use crate::oracle::{Oracle, Violation};
+use crate::{
+    oracle::{Oracle, Violation},
+    system_under_test::ServiceUnderTest,
+};
 use iosdb_core::{Batch, Caller, CallerRef, Command, NodeId, Sequence, SessionId, message::PeerMessage};
 use iosdb_store::auth::ROOT;
 use std::{net::SocketAddr, sync::LazyLock};
@@ -56,13 +59,26 @@ fn describe_wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c
     })
 }
 
-pub struct Callers;
+pub(super) struct Callers<'a> {
+    pub system_under_test: Option<&'a ServiceUnderTest>,
+}
 
-impl Callers {
+impl Callers<'_> {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let Kind::Broadcast { from, message } = event.kind else { return Ok(()) };
         self.check_callers(event, from, message)
+    }
+
+    /// Whether `batch` is the one in which a leader raises the version of a new cluster. No client has sent it.
+    fn is_first_raise(&self, batch: &Batch) -> bool {
+        let Some(system_under_test) = self.system_under_test else { return false };
+        match batch.commands().collect::<Vec<_>>()[..] {
+            [Command::Register, Command::Request { payload, .. }, Command::Close { .. }] => {
+                (system_under_test.notation.raised_version)(payload).is_some()
+            }
+            _ => false,
+        }
     }
 
     /// Checks the callers in the batches of a message. Executed batches need no separate check, because the ghost
@@ -72,7 +88,8 @@ impl Callers {
             true => event.model().writes.get(&key).map_or(&[][..], |write| &write.callers),
             false => std::slice::from_ref(caller_of(session, sequence)),
         };
-        let wrong_caller = |batch| describe_wrong_caller(batch, callers_of);
+        let wrong_caller =
+            |batch| if self.is_first_raise(batch) { None } else { describe_wrong_caller(batch, callers_of) };
         let mismatch = match message {
             PeerMessage::Accept { batch, .. }
             | PeerMessage::Delegate { batch, .. }

@@ -19,7 +19,7 @@ use iosdb_checker::{
     history::{self, CommandReply},
     picture, search,
 };
-use iosdb_core::{Index, Time, client::ExecutionMode};
+use iosdb_core::{Index, NodeEvent, NodeId, Output, Time, client::ExecutionMode, service::Service};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -34,6 +34,8 @@ const SEARCH_STEPS_MAX: u64 = 50_000;
 pub struct HistoryCheck {
     /// The service that the members run, if it is not the store.
     pub system_under_test: Option<Arc<ServiceUnderTest>>,
+    /// The version to which the leader has raised the new cluster, before any request of a client.
+    pub first_version: Option<u32>,
 }
 
 impl HistoryCheck {
@@ -41,6 +43,10 @@ impl HistoryCheck {
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::RunEnded => self.check_history(event),
+            Kind::Stepped { id, outputs, .. } if self.system_under_test.is_some() && self.first_version.is_none() => {
+                self.record_first_version(event, id, outputs);
+                Ok(())
+            }
             Kind::OperationEnded { position, outcome, is_readable: false } => {
                 let client = event.cluster.records()[position].client;
                 let text = format!(
@@ -50,6 +56,17 @@ impl HistoryCheck {
                 event.violation(Oracle::Linearizability, text)
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Only a leader can use a session in the batch that opens it, because no client knows its id by then.
+    fn record_first_version(&mut self, event: &Event<'_>, id: NodeId, outputs: &[Output]) {
+        for output in outputs {
+            if let Output::Event(NodeEvent::Executed { index, session, .. }) = output
+                && session.index == *index
+            {
+                self.first_version = event.cluster.node(id).map(|node| node.service().version());
+            }
         }
     }
 
@@ -102,7 +119,9 @@ impl HistoryCheck {
             },
             is_rejected: operation.outcome == history::Outcome::NotDone,
         });
-        if let Err(text) = system_under_test.check(&calls.collect::<Vec<_>>(), &executed_steps(event)) {
+        if let Err(text) =
+            system_under_test.check(&calls.collect::<Vec<_>>(), &executed_steps(event), self.first_version)
+        {
             return event.violation(Oracle::Linearizability, text);
         }
         Ok(())

@@ -109,7 +109,7 @@ impl Oracles {
             divergence: Default::default(),
             clocks: Default::default(),
             clients: client_check::ClientChecks::new(scenario),
-            history: history_check::HistoryCheck { system_under_test },
+            history: history_check::HistoryCheck { system_under_test, first_version: None },
             availability: availability::Availability::new(scenario),
             slow_availability: availability::Availability::slow(scenario),
             roles: roles::Roles::new(scenario),
@@ -123,6 +123,11 @@ impl Oracles {
             message_budget: Default::default(),
             leaks: Default::default(),
         }
+    }
+
+    /// The version to which the leader has raised the new cluster by itself.
+    pub(crate) fn first_version(&self) -> Option<u32> {
+        self.history.first_version
     }
 
     /// The oracles on which a workload's own oracles may depend.
@@ -176,7 +181,7 @@ impl Oracles {
         record(self.lease_duration.observe(&event));
         record(self.divergence.observe(&event));
         record(self.clocks.observe(&event));
-        record(callers::Callers.observe(&event));
+        record(callers::Callers { system_under_test: self.history.system_under_test.as_deref() }.observe(&event));
         record(self.clients.observe(&event));
         record(self.history.observe(&event));
         record(self.availability.observe(&event));

@@ -188,6 +188,8 @@ impl MessageFields {
             PeerMessage::SnapshotAck { meta, .. } => (MessageKind::SnapshotAck, None, Some(meta.index)),
             PeerMessage::SnapshotChunk { meta, .. } => (MessageKind::SnapshotChunk, None, Some(meta.index)),
             PeerMessage::Forked(prefix) => (MessageKind::Diverged, None, Some(prefix.index)),
+            PeerMessage::StateDigest(digest) => (MessageKind::HeartbeatAck, None, Some(digest.index)),
+            PeerMessage::DigestDiffers(digest) => (MessageKind::Diverged, None, Some(digest.index)),
             PeerMessage::Diverged { index, .. } => (MessageKind::Diverged, None, Some(*index)),
         };
         Self { kind, view, index }

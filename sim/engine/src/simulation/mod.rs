@@ -1,5 +1,6 @@
 //! Simulates your own replicated service. `docs/recipes/your-own-service.md` shows how, with an example.
 
+mod progress;
 mod requests;
 mod sequences;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use crate::{
 };
 use iosdb_core::service::{ApplyContext, Service};
 use iosdb_typed::{StateMachine, Typed};
+use progress::{Progress, TimedRunner};
 use std::{
     fmt::Debug,
     ops::Range,
@@ -27,7 +29,10 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
+
+const DEFAULT_SHRINK_TIME: Duration = Duration::from_secs(15);
 
 /// Runs clusters of your own replicated service, with every fault that the simulator knows.
 ///
@@ -41,6 +46,7 @@ use std::{
 #[derive(Clone)]
 pub struct Simulation {
     system_under_test: Arc<ServiceUnderTest>,
+    shrink_time: Duration,
 }
 
 impl Simulation {
@@ -81,7 +87,7 @@ impl Simulation {
             actor: Box::new(move || Box::new(TypedActor { decide: Box::new(client.clone()), completed: Vec::new() })),
             model: Some(Box::new(move || Box::new(TypedModel { service: Typed::default(), check: check.clone() }))),
         };
-        Self { system_under_test: Arc::new(system_under_test) }
+        Self { system_under_test: Arc::new(system_under_test), shrink_time: DEFAULT_SHRINK_TIME }
     }
 
     /// Simulates members that start with `service`, which implements the byte-level [`Service`] trait. For a
@@ -109,6 +115,7 @@ impl Simulation {
                 actor,
                 model: None,
             }),
+            shrink_time: DEFAULT_SHRINK_TIME,
         }
     }
 
@@ -133,7 +140,10 @@ impl Simulation {
         };
         let system_under_test =
             Arc::into_inner(self.system_under_test).expect("a simulation gets its model before it is used");
-        Self { system_under_test: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..system_under_test }) }
+        Self {
+            system_under_test: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..system_under_test }),
+            ..self
+        }
     }
 
     /// Tests an upgrade from the state machine `Old`, which the members then run at the start.
@@ -152,7 +162,14 @@ impl Simulation {
             OldType::of::<Old>(),
         ));
         let old = Some(OldBinary { service: Checked::<Old>::service(None, UpgradeRole::Old), version: Old::VERSION });
-        Self { system_under_test: Arc::new(ServiceUnderTest { service, old, ..system_under_test }) }
+        Self { system_under_test: Arc::new(ServiceUnderTest { service, old, ..system_under_test }), ..self }
+    }
+
+    /// Limits the time that [`Simulation::shrink`] takes. The default is 15 seconds. The runs that confirm the result
+    /// come on top of that.
+    #[must_use]
+    pub fn shrinking_for(self, limit: Duration) -> Self {
+        Self { shrink_time: limit, ..self }
     }
 
     /// Returns the scenario that [`Simulation::check`] and [`Simulation::find`] run for `seed`.
@@ -175,20 +192,18 @@ impl Simulation {
     }
 
     /// Runs the scenarios of `seeds` as a test: [`Simulation::find`], followed by [`Simulation::shrink`] if a seed
-    /// fails. Shrinking can take minutes.
+    /// fails.
     ///
     /// # Panics
-    /// Panics if one of the seeds fails. The message contains the violation and the shrunk scenario.
+    /// Panics if one of the seeds fails. The message contains the violation, the shrunk scenario and its requests.
     #[track_caller]
     pub fn check(&self, seeds: Range<u64>) {
         let Some(FailedRun { seed, violation, scenario, .. }) = self.find(seeds) else { return };
-        // Write to stderr directly, because a test captures `eprintln!` and the user should not wait for minutes
-        // without any output.
-        let notice = format!("seed {seed} fails: {violation}\nshrinking it...\n");
-        _ = std::io::Write::write_all(&mut std::io::stderr(), notice.as_bytes());
+        progress::print(&format!("seed {seed} fails: {violation}\nshrinking it for at most {:?}...", self.shrink_time));
         let (violation, scenario) =
             self.shrink(&scenario).map_or((violation, scenario), |shrunk| (shrunk.violation, shrunk.scenario));
-        panic!("seed {seed} fails: {violation}\n\n{scenario}");
+        let requests = requests::describe_random_requests(self.world(), &scenario);
+        panic!("seed {seed} fails: {violation}\n\n{scenario}{requests}");
     }
 
     /// Runs one scenario. The run has passed if [`Outcome::violation`] is `None`. A panic of your service is reported
@@ -199,12 +214,28 @@ impl Simulation {
 
     /// Searches for the smallest scenario that fails in the same way as `scenario`. If possible, the result has an
     /// explicit line for each request instead of a random workload. Returns `None` if `scenario` does not fail.
+    ///
+    /// The search prints its progress to stderr. At the [time limit](Simulation::shrinking_for), it returns the smallest
+    /// scenario so far.
     pub fn shrink(&self, scenario: &Scenario) -> Option<Shrunk> {
-        if let Some(shrunk) = sequences::find_shortest(&self.system_under_test, scenario, &mut self.world()) {
+        let progress = Progress::start(self.shrink_time);
+        // Each stage leaves time for the later ones.
+        let sequences_deadline = progress.after_percent(30);
+        let mut runner = TimedRunner::new(self.world(), &progress, Duration::MAX);
+        let has_time = || progress.check_deadline(sequences_deadline);
+        if let Some(shrunk) = sequences::find_shortest(&self.system_under_test, scenario, &mut runner, &has_time) {
             return Some(shrunk);
         }
-        let shrunk = shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut self.world())?;
-        requests::make_requests_explicit(self.world(), &shrunk).or(Some(shrunk))
+        let mut runner = TimedRunner::new(self.world(), &progress, progress.after_percent(70));
+        let mut shrunk = shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut runner)?;
+        shrunk.is_budget_exhausted |= runner.has_skipped_runs;
+        let mut runner = TimedRunner::new(self.world(), &progress, self.shrink_time);
+        let mut shrunk = requests::make_requests_explicit(self.world(), &shrunk, &mut runner).unwrap_or(shrunk);
+        shrunk.is_budget_exhausted |= runner.has_skipped_runs;
+        if shrunk.is_budget_exhausted {
+            progress::print("shrinking has reached its limit. For a smaller scenario, use `Simulation::shrinking_for`");
+        }
+        Some(shrunk)
     }
 
     /// Runs `scenario` and describes the run in prose. If the run fails, also lists the scenario lines that the failure

@@ -34,18 +34,19 @@ const PAUSES: [Nanos; 6] = [PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, Nanos::m
 type Sequence = Vec<(Time, Request)>;
 
 /// Searches for the shortest sequence of requests that fails like `original` without any fault. Returns `None` if it
-/// finds none.
+/// finds none while `has_time` is true.
 pub(super) fn find_shortest(
     system_under_test: &ServiceUnderTest,
     original: &Scenario,
     world: &mut dyn Runner,
+    has_time: &dyn Fn() -> bool,
 ) -> Option<Shrunk> {
     let property = world.run(original).violation.filter(|violation| violation.oracle == Oracle::Health)?.property();
     let mut search = Search { system_under_test, original, property, executed: 0 };
     let mut best: Option<(usize, Shrunk)> = None;
     for seed in 0.. {
         let shortest = best.as_ref().map_or(usize::MAX, |(length, _)| *length);
-        if search.executed >= REQUEST_BUDGET || shortest == 1 {
+        if search.executed >= REQUEST_BUDGET || shortest == 1 || !has_time() {
             break;
         }
         let Some(sequence) = search.generate(seed, shortest.saturating_mul(2).min(LENGTH_MAX)) else { continue };
@@ -118,6 +119,10 @@ impl Search<'_> {
         let model = self.system_under_test.model.as_ref().map(|model| model());
         let mut state = SingleState { service: self.system_under_test.service.clone(), model, index: Index::ZERO };
         let mut run = |_: &Scenario| {
+            // Like a new cluster, the state begins with the version of the binary.
+            if let Some(raise) = self.system_under_test.first_raise() {
+                state.execute(Time::ZERO, &Request::Write(raise));
+            }
             requests(&mut state);
             Outcome::default()
         };

@@ -4,14 +4,14 @@
 #![deny(clippy::missing_trait_methods)]
 
 use iosdb_core::{
-    BinaryInfo, CallerRef, Configuration, MemberBinaries, Nanos, Revision, Time, UnixTime,
+    BinaryInfo, CallerRef, Configuration, Index, MemberBinaries, Nanos, NodeId, Revision, Time, UnixTime,
     audit::AuditResult,
     backup::RestoredLeases,
-    message::Usage,
+    message::{StateDigest, Usage},
     permissions::{Action, AuthStatus, Denial, UserLimits},
     service::{
-        Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, Permissions,
-        RequestError, Service, Timed, Watchable,
+        Access, Activity, ApplyContext, Captured, ChangeKind, Costs, DigestSchedule, EventCursor, Integrity, KeyRange,
+        Permissions, RequestError, Service, Timed, Watchable,
     },
 };
 use iosdb_store::Store;
@@ -105,6 +105,10 @@ impl Service for AnyService {
 
     fn admit(&self, request: &[u8], binaries: &MemberBinaries) -> Result<(), String> {
         delegate!(self, service => service.admit(request, binaries))
+    }
+
+    fn request_to_raise_version(&self, version: u32) -> Option<Vec<u8>> {
+        delegate!(self, service => service.request_to_raise_version(version))
     }
 
     fn fingerprint(&self) -> u64 {
@@ -311,6 +315,23 @@ impl Integrity for AnyService {
 
     fn is_corrupt(&self) -> bool {
         delegate!(self, service => service.is_corrupt())
+    }
+
+    #[inline]
+    fn digest_schedule(&self) -> Option<DigestSchedule> {
+        delegate!(self, service => service.digest_schedule())
+    }
+
+    fn begin_digest(&mut self, index: Index) {
+        delegate!(self, service => service.begin_digest(index));
+    }
+
+    fn take_digest(&mut self) -> Option<StateDigest> {
+        delegate!(self, service => service.take_digest())
+    }
+
+    fn report_difference(&mut self, own: &StateDigest, peer: NodeId, other: &StateDigest) {
+        delegate!(self, service => service.report_difference(own, peer, other));
     }
 
     fn audit(&self) -> AuditResult {

@@ -139,10 +139,10 @@ impl<M: StateMachine> StateMachine for Checked<M> {
         assert_same_reply(self.restored_copy().query(clone_by_encoding(&query)), self.state.query(query))
     }
 
-    /// Always 0, because the quotas of scenarios are generated for the store. With its real size, a type would have all
-    /// its commands rejected.
+    /// Always 1, because the quotas of scenarios are generated for the store. With its real or measured size, a type
+    /// would have all its commands rejected.
     fn size(&self) -> u64 {
-        0
+        1
     }
 
     fn may_grow(command: &M::Command) -> bool {

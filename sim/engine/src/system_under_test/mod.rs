@@ -17,6 +17,7 @@ pub(crate) use notation::Notation;
 pub(crate) use upgrade::{OldBinary, OldType, RAISE_KEYWORD};
 
 use crate::choice::{Chooser, Stream};
+use iosdb_core::service::Service;
 
 /// A client's request to your service.
 ///
@@ -24,9 +25,9 @@ use crate::choice::{Chooser, Stream};
 /// `Vec<u8>`, and a request must have at least one byte.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request<C = Vec<u8>, Q = Vec<u8>> {
-    /// Executed through the log, by [`Service::apply`](iosdb_core::service::Service::apply).
+    /// Executed through the log, by [`Service::apply`].
     Write(C),
-    /// Executed on the current state, by [`Service::query`](iosdb_core::service::Service::query).
+    /// Executed on the current state, by [`Service::query`].
     Read(Q),
 }
 
@@ -81,4 +82,12 @@ pub(crate) struct ServiceUnderTest {
     pub actor: Box<dyn Fn() -> Box<dyn Actor> + Send + Sync>,
     /// Creates the model in its initial state. The model is a sequential implementation that the replies must match.
     pub model: Option<Box<dyn Fn() -> Box<dyn Model> + Send + Sync>>,
+}
+
+impl ServiceUnderTest {
+    /// The request with which a new cluster gets its version, if that is above 1.
+    pub fn first_raise(&self) -> Option<Vec<u8>> {
+        let version = self.old.as_ref().map_or(self.service.binary_info()?.version, |old| old.version);
+        self.service.request_to_raise_version(version).filter(|_| version > 1)
+    }
 }

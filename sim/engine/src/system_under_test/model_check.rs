@@ -8,7 +8,7 @@ use super::ServiceUnderTest;
 use iosdb_checker::history::Data;
 use iosdb_core::{
     CallerRef, Index, Time,
-    service::{Access, ApplyContext},
+    service::{Access, ApplyContext, Service},
 };
 use std::{collections::BTreeSet, fmt};
 
@@ -52,12 +52,23 @@ pub(crate) trait Model {
 }
 
 impl ServiceUnderTest {
-    /// Compares all replies with the model. `steps` are in log order.
-    pub fn check(&self, operations: &[ClientOperation], steps: &[Step]) -> Result<(), String> {
+    /// Compares all replies with the model. `steps` are in log order. `first_version` is the version to which the
+    /// cluster was raised before its first request.
+    pub fn check(
+        &self,
+        operations: &[ClientOperation],
+        steps: &[Step],
+        first_version: Option<u32>,
+    ) -> Result<(), String> {
         let executed: &[usize] = &steps.iter().filter_map(|step| step.write).collect::<Vec<_>>();
         check_order(operations, executed)?;
         let Some(model) = &self.model else { return Ok(()) };
         let mut model = model();
+        if let Some(raise) = first_version.and_then(|version| self.service.request_to_raise_version(version)) {
+            let context =
+                ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+            model.write(&context, &raise);
+        }
         let mut reads = UnmatchedReads::new(operations, executed);
         let show = self.notation.reply;
         let mut write_count = 0;
@@ -73,7 +84,7 @@ impl ServiceUnderTest {
             // If the session had no capacity to keep the full reply, a retried request gets a summary of that reply.
             let is_summary = |reply: &[u8]| {
                 let mut summary = Vec::new();
-                iosdb_core::service::Service::write_reply_summary(&self.service, &expected, &mut summary);
+                self.service.write_reply_summary(&expected, &mut summary);
                 reply == show(Access::Write, &summary)
             };
             let expected = show(Access::Write, &expected);

@@ -49,12 +49,13 @@ impl World {
         }
     }
 
-    /// Whether a client has requested a cluster version that the old binary does not support.
+    /// Whether the cluster has begun with a version that the old binary does not support, or a client has requested one.
     pub(super) fn may_old_binary_be_rejected(&self) -> bool {
         let Some(system_under_test) = &self.system_under_test else { return false };
         let Some(old) = &system_under_test.old else { return false };
         let is_too_new = |request: &[u8]| (system_under_test.notation.raised_version)(request) > Some(old.version);
-        self.records.iter().any(|record| is_too_new(&record.request))
+        self.oracles.first_version() > Some(old.version)
+            || self.records.iter().any(|record| is_too_new(&record.request))
     }
 
     fn send_call(&mut self, client_id: u8, call: &Call, bytes: Vec<u8>, origin: Origin) {

@@ -43,7 +43,7 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     let socket = Port::tcp(address.map_or("127.0.0.1:0".to_owned(), |address| address.to_string())).bind("peers");
     let socket = socket.map_err(|error| CommandError::server(ServerError::Listen(error)))?;
     let to_command_error = |error| takeover_error(global, data, error);
-    let takeover = match Takeover::<Store>::begin(&server_config(global, data, &metadata)?, vec![socket]) {
+    let takeover = match Takeover::begin(&server_config(global, data, &metadata)?, Store::default(), vec![socket]) {
         // An earlier attempt has committed, and the member has not started since.
         Err(TakeoverError::Recovery(RecoveryError::NotBootstrapped(_))) if !metadata.ancestry.ancestors.is_empty() => {
             return report_already_done(global, data, id, &metadata);

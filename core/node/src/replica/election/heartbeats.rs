@@ -109,6 +109,7 @@ impl Replica {
         let can_lead = self.can_take_over(context, from);
         let message = PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, prefix };
         if self.member.paxos.is_promise_durable(context.journal) {
+            self.report_digest(context, from);
             context.send_to(from, message);
         } else if !self.withheld_effects.is_full(context, &self.member) {
             self.withheld_effects
@@ -153,6 +154,7 @@ impl Replica {
         self.replication.latency.heartbeat_acked(from, number, context.now, &self.member.options);
         leader.raise_fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state_hash(context, from, checkpoint);
+        self.compare_digest(context, from);
         if let Some(leader) = self.member.paxos.leader() {
             self.reads.confirm_acknowledged(context, &self.member, leader);
         }

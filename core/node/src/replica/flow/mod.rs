@@ -48,7 +48,7 @@ pub(crate) enum NextProposal {
     Capacities,
     /// A change of the configuration.
     Change,
-    /// The batch that raises the revision after a takeover was abandoned.
+    /// The batch that raises the revision after a takeover was abandoned, or the version of a new cluster.
     RevisionRaise,
     /// A batch of client commands from the front of the queue.
     Queued,
@@ -57,13 +57,16 @@ pub(crate) enum NextProposal {
     Tick,
 }
 
-/// The requests with which a leader raises the revision after a takeover was abandoned.
+/// Requests that a leader proposes by itself, before any request of a client. They raise the revision after a takeover
+/// was abandoned, or the version of a new cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct RevisionRaise {
     /// Determines the id of a session from its index in the log.
     pub origin: Origin,
     pub caller: Caller,
     pub requests: Vec<Vec<u8>>,
+    /// Whether the capacities must wait too, because their entry would show that the cluster is no longer new.
+    pub is_first_entry: bool,
 }
 
 impl RevisionRaise {
@@ -159,7 +162,9 @@ impl Replica {
             (leader.start_batch.is_some() && window_has_capacity(&self.member, leader)).then_some(NextProposal::Start)
         } else if !window_has_capacity(&self.member, leader) || self.is_execution_blocked {
             None
-        } else if leader.pending_capacities.is_some() {
+        } else if leader.pending_capacities.is_some()
+            && !self.revision_raise.as_ref().is_some_and(|raise| raise.is_first_entry)
+        {
             Some(NextProposal::Capacities)
         } else if leader.pending_change.is_some() {
             Some(NextProposal::Change)

@@ -181,6 +181,7 @@ impl PeerEvidence {
     pub(super) fn link_reset(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
         self.copy_detector.challenges.remove(&peer);
         self.copy_detector.reported.1.remove(peer);
+        self.digests.forget(peer);
         self.forks.remove(&peer);
         self.forked_voters.remove(peer);
         self.rejected_copies.remove(peer);

@@ -17,19 +17,41 @@
 //!
 //! The comparison has no other effect, and each heartbeat triggers a new report. So late, lost and repeated reports do
 //! no harm.
+//!
+//! # Digests
+//! The state hash of some services covers only their commands and replies. Their members also report a
+//! [digest](StateDigest) of the whole state, at [some revisions](crate::node), and the same majority decides. Such
+//! states can differ for a long time without any other symptom. So a dispute that no majority decides in time, for
+//! example because the third member is down, stops both the follower and the leader.
+//!
+//! A digest changes neither the log nor the state hash. So a binary without digests can be a member at the same time,
+//! and is merely not compared. The only effect of a digest is that a member stops, which is as safe as a crash. A member
+//! stops only if it holds two different digests of one revision, one of them its own. So a lost, repeated or late
+//! message, or one from a deposed leader, cannot stop a member of a cluster in which all states are equal.
 
 use super::PeerEvidence;
 use crate::{
-    ids::{Index, NodeId},
+    configuration::feature_level::DIGESTS_FEATURE_LEVEL,
+    ids::{Index, NodeId, Revision},
     interface::{Fault, Ignored, NodeEvent},
-    message::PeerMessage,
-    replica::{Replica, step_context::StepContext},
+    message::{PeerMessage, StateDigest},
+    replica::{Replica, member::Member, step_context::StepContext},
+    time::{Nanos, Time},
 };
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, VecDeque},
+};
 
 /// Maximum number of checkpoints kept. If the leader does not have the checkpoint that a follower reports, the follower
 /// is not compared until it reports a checkpoint that the leader has.
 const CHECKPOINTS_MAX: usize = 8192;
+/// Maximum number of own digests kept.
+const DIGESTS_MAX: usize = 32;
+/// A follower repeats an unchanged digest after this many timeouts, because the message may have been lost.
+const REPEAT_TIMEOUTS: u64 = 4;
+/// A dispute about a digest stays open for one interval between digests, plus this many timeouts.
+const DISPUTE_TIMEOUTS: u64 = 4;
 
 /// This replica's checkpoints and, if it leads, the results of comparing them with those of the followers.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +68,73 @@ enum Comparison {
     /// The disputed index, with the leader's hash. The index stays the same until the dispute is decided. Otherwise a
     /// follower that is always a little ahead of the others would never be contradicted by them.
     Differs(Index, u64),
+}
+
+/// Which of two members that differ has the wrong state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Verdict {
+    LeaderIsWrong,
+    FollowerIsWrong,
+    Undecided,
+}
+
+/// Decides a dispute about the state after `index`. `member` is the leader.
+fn decide(member: &Member, comparisons: &BTreeMap<NodeId, Comparison>, index: Index) -> Verdict {
+    let voters = member.voters();
+    let majority = voters.len() / 2 + 1;
+    let of_voters = || comparisons.iter().filter(|(id, _)| voters.contains(**id)).map(|(_, comparison)| comparison);
+    let differing_count = of_voters().filter(|comparison| matches!(comparison, Comparison::Differs(..))).count();
+    let agreeing_count = usize::from(voters.contains(member.id))
+        + of_voters()
+            .filter(|comparison| matches!(comparison, Comparison::Agrees(agreed_index) if *agreed_index >= index))
+            .count();
+    if voters.len() - differing_count < majority {
+        Verdict::LeaderIsWrong
+    } else if agreeing_count >= majority {
+        Verdict::FollowerIsWrong
+    } else {
+        Verdict::Undecided
+    }
+}
+
+/// This replica's digests and, if it leads, the results of comparing them with those of the followers.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Digests {
+    /// The newest digests, oldest first.
+    own: VecDeque<StateDigest>,
+    /// The time between two of them.
+    interval: Nanos,
+    /// To which leader the newest digest was last sent, and when.
+    sent: Option<(NodeId, Time)>,
+    /// The newest digest of each follower.
+    reported: BTreeMap<NodeId, StateDigest>,
+    comparisons: BTreeMap<NodeId, Comparison>,
+    /// When each open dispute began.
+    disputed_since: BTreeMap<NodeId, Time>,
+    /// The difference because of which this replica stops, and when it does.
+    difference: Option<(StateDifference, Time)>,
+}
+
+/// Two different digests of one revision.
+#[derive(Clone, Debug)]
+pub(crate) struct StateDifference {
+    pub own: StateDigest,
+    pub peer: NodeId,
+    pub other: StateDigest,
+}
+
+impl Digests {
+    fn own_at(&self, revision: Revision) -> Option<&StateDigest> {
+        self.own.iter().rfind(|digest| digest.revision == revision)
+    }
+
+    /// Drops what was exchanged with `peer`, which may have restarted with another state.
+    pub(super) fn forget(&mut self, peer: NodeId) {
+        self.sent.take_if(|(leader, _)| *leader == peer);
+        self.reported.remove(&peer);
+        self.comparisons.remove(&peer);
+        self.disputed_since.remove(&peer);
+    }
 }
 
 impl Checkpoints {
@@ -78,6 +167,19 @@ impl PeerEvidence {
     /// Drops the results of the state hash comparisons that this node made as leader of an earlier view.
     pub(crate) fn reset_comparisons(&mut self) {
         self.checkpoints.comparisons.clear();
+        self.digests.comparisons.clear();
+        self.digests.disputed_since.clear();
+    }
+
+    /// Records a digest of this replica's state. The next one is expected after `interval`.
+    pub(crate) fn record_digest(&mut self, digest: StateDigest, interval: Nanos) {
+        let digests = &mut self.digests;
+        if digests.own.len() == DIGESTS_MAX {
+            digests.own.pop_front();
+        }
+        digests.own.push_back(digest);
+        digests.interval = interval;
+        digests.sent = None;
     }
 }
 
@@ -103,21 +205,103 @@ impl Replica {
             _ => (index, state_hash),
         };
         compared.insert(from, Comparison::Differs(index, state_hash));
-        let voters = self.member.voters();
-        let majority = voters.len() / 2 + 1;
-        let of_voters = || compared.iter().filter(|(id, _)| voters.contains(**id)).map(|(_, comparison)| comparison);
-        let differing_count = of_voters().filter(|comparison| matches!(comparison, Comparison::Differs(..))).count();
-        let agreeing_count = usize::from(voters.contains(self.member.id))
-            + of_voters()
-                .filter(|comparison| matches!(comparison, Comparison::Agrees(agreed_index) if *agreed_index >= index))
-                .count();
-        if voters.len() - differing_count < majority {
-            self.stop_with_fault(Fault::State { index });
-        } else if agreeing_count >= majority {
-            // The follower may no longer have the disputed checkpoint, so the next report uses the newest one.
-            compared.insert(from, newest);
-            context.send_to(from, PeerMessage::Diverged { index, state_hash });
+        match decide(&self.member, compared, index) {
+            Verdict::LeaderIsWrong => self.stop_with_fault(Fault::State { index }),
+            Verdict::FollowerIsWrong => {
+                // The follower may no longer have the disputed checkpoint, so the next report uses the newest one.
+                compared.insert(from, newest);
+                context.send_to(from, PeerMessage::Diverged { index, state_hash });
+            }
+            Verdict::Undecided => {}
         }
+    }
+
+    /// Sends this follower's newest digest to `leader`, unless it has done so recently.
+    #[inline]
+    pub(crate) fn report_digest(&mut self, context: &mut StepContext, leader: NodeId) {
+        let digests = &mut self.peer_evidence.digests;
+        let Some(newest) = digests.own.back() else { return };
+        let repeat_interval = self.member.timeout().times(REPEAT_TIMEOUTS);
+        let is_sent = digests.sent.is_some_and(|(to, at)| to == leader && context.now.since(at) < repeat_interval);
+        if !is_sent && !self.member.links.is_below_feature_level(leader, DIGESTS_FEATURE_LEVEL) {
+            digests.sent = Some((leader, context.now));
+            context.send_to(leader, PeerMessage::StateDigest(Box::new(newest.clone())));
+        }
+    }
+
+    pub(crate) fn digest_received(&mut self, context: &mut StepContext, from: NodeId, digest: StateDigest) {
+        if !self.member.paxos.is_leader() {
+            return context.ignore(Ignored::OldView);
+        }
+        self.peer_evidence.digests.reported.insert(from, digest);
+    }
+
+    /// Compares a follower's newest digest with this leader's. That is repeated at every heartbeat, because the leader's
+    /// own digest and those of the other followers may be finished later.
+    #[inline]
+    pub(crate) fn compare_digest(&mut self, context: &mut StepContext, from: NodeId) {
+        let digests = &mut self.peer_evidence.digests;
+        let Some(other) = digests.reported.get(&from) else { return };
+        let Some(own) = digests.own_at(other.revision) else { return };
+        let index = own.index;
+        if own.hash == other.hash {
+            digests.comparisons.insert(from, Comparison::Agrees(index));
+            digests.disputed_since.remove(&from);
+            return;
+        }
+        let difference = StateDifference { own: own.clone(), peer: from, other: other.clone() };
+        let disputed_index = match digests.comparisons.get(&from) {
+            Some(&Comparison::Differs(disputed_index, _)) => disputed_index,
+            _ => {
+                context.emit_event(NodeEvent::StateDiffers { from, index });
+                digests.comparisons.insert(from, Comparison::Differs(index, difference.own.hash));
+                index
+            }
+        };
+        let disputed_for = context.now.since(*digests.disputed_since.entry(from).or_insert(context.now));
+        let is_overdue = disputed_for >= digests.interval + self.member.timeout().times(DISPUTE_TIMEOUTS);
+        let report = PeerMessage::DigestDiffers(Box::new(difference.own.clone()));
+        match decide(&self.member, &digests.comparisons, disputed_index) {
+            Verdict::LeaderIsWrong => digests.difference = Some((difference, context.now)),
+            Verdict::FollowerIsWrong => context.send_to(from, report),
+            Verdict::Undecided if is_overdue => {
+                context.send_to(from, report);
+                // A reader stops alone, because the voters need it for nothing. The leader waits for a heartbeat, so
+                // that the report is sent before its process exits.
+                if self.member.voters().contains(from) {
+                    digests.difference.get_or_insert((difference, context.now + self.member.options.heartbeat));
+                }
+            }
+            Verdict::Undecided => {}
+        }
+    }
+
+    /// Handles the leader's report that this replica's digest differs from `other`.
+    pub(crate) fn digest_difference_reported(&mut self, context: &mut StepContext, from: NodeId, other: StateDigest) {
+        if let Err(reason) = self.check_accuser(from) {
+            return context.ignore(reason);
+        }
+        let digests = &mut self.peer_evidence.digests;
+        match digests.own_at(other.revision).filter(|own| own.hash != other.hash).cloned() {
+            Some(own) => digests.difference = Some((StateDifference { own, peer: from, other }, context.now)),
+            None => context.ignore(Ignored::Unsolicited),
+        }
+    }
+
+    /// If a difference of digests must stop this replica now, stops it, and returns the difference.
+    pub(crate) fn take_state_difference(&mut self, now: Time) -> Option<StateDifference> {
+        let (difference, _) = self.peer_evidence.digests.difference.take_if(|(_, stop_at)| *stop_at <= now)?;
+        self.stop_with_fault(Fault::State { index: difference.own.index });
+        Some(difference)
+    }
+
+    /// Checks that `from` may tell this replica that its state differs.
+    fn check_accuser(&self, from: NodeId) -> Result<(), Ignored> {
+        if self.member.followed_leader != Some(from) || self.member.paxos.is_leader() {
+            return Err(Ignored::OldView);
+        }
+        // A reader leads only until it has handed over. The next leader repeats the comparison.
+        if self.member.is_accepted_voter(from) { Ok(()) } else { Err(Ignored::Unverified) }
     }
 
     /// Handles the leader's report that this replica's state after `index` differs from that of the leader and a
@@ -129,12 +313,8 @@ impl Replica {
         index: Index,
         state_hash: u64,
     ) {
-        if self.member.followed_leader != Some(from) || self.member.paxos.is_leader() {
-            return context.ignore(Ignored::OldView);
-        }
-        // A reader leads only until it has handed over. The next leader repeats the comparison.
-        if !self.member.is_accepted_voter(from) {
-            return context.ignore(Ignored::Unverified);
+        if let Err(reason) = self.check_accuser(from) {
+            return context.ignore(reason);
         }
         match self.peer_evidence.checkpoints.at(index) {
             Some(own_hash) if own_hash != state_hash => self.stop_with_fault(Fault::State { index }),

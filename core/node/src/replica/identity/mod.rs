@@ -33,13 +33,14 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 use copies::CopyDetector;
-use divergence::Checkpoints;
+use divergence::{Checkpoints, Digests};
 
 /// The evidence that this member keeps to detect copied data directories, forked logs and diverged states.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerEvidence {
     copy_detector: CopyDetector,
     checkpoints: Checkpoints,
+    digests: Digests,
     /// The peers whose log differs from this member's, each with a prefix of this member's log that the peer
     /// contradicts.
     forks: BTreeMap<NodeId, Prefix>,
@@ -72,6 +73,7 @@ impl PeerEvidence {
         Self {
             copy_detector: CopyDetector::new(recovered),
             checkpoints: Checkpoints::default(),
+            digests: Digests::default(),
             forks: BTreeMap::new(),
             forked_voters: NodeSet::EMPTY,
             rejected_copies: NodeSet::EMPTY,

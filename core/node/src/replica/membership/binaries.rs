@@ -36,6 +36,11 @@ impl Member {
         self.links.binary.as_ref().map(|binary| (binary.version, self.links.version))
     }
 
+    /// The lowest version among the known binaries of this member and the others.
+    pub(crate) fn lowest_binary_version(&self) -> Option<u32> {
+        self.binaries().values().flatten().map(|binary| binary.version).min()
+    }
+
     pub(super) fn versions(&self) -> Option<Versions> {
         let members = self.binaries().into_iter().filter_map(|(id, binary)| Some((id, binary?.version)));
         self.links.binary.as_ref().map(|_| Versions { cluster: self.links.version, members: members.collect() })

@@ -139,6 +139,8 @@ impl Ghost {
             | PeerMessage::Clock(_)
             | PeerMessage::Ping(_)
             | PeerMessage::Pong { .. }
+            | PeerMessage::StateDigest(_)
+            | PeerMessage::DigestDiffers(_)
             | PeerMessage::Launched(_) => Ok(()),
         }
     }
