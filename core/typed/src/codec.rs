@@ -70,8 +70,8 @@ pub(crate) fn decode_nested<T: Serialize + DeserializeOwned>(bytes: &[u8], level
     decode_without_loss(bytes, levels, find_dropped_field)
 }
 
-/// `find_loss` gets `bytes` and the encoding of the decoded value, if they differ. The crate `serde_ignored` would avoid
-/// the second encoding, but it cannot read a map whose keys are tuples or structs.
+/// `find_loss` gets `bytes` and the encoding of the decoded value, if they differ. The crate `serde_ignored` would
+/// avoid the second encoding, but it cannot read a map whose keys are tuples or structs.
 fn decode_without_loss<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     levels: usize,

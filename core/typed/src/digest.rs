@@ -1,8 +1,9 @@
 //! Hashes a state through its `Serialize`, and finds where two states differ.
 //!
 //! Two correct members must get the same hash, so the hash ignores these differences:
-//! - **The order within a collection.** A `HashMap`, a `HashSet` and a `BinaryHeap` have no fixed order, and serde shows
-//!   a set in the same way as a `Vec`. So the hashes of the elements are added up. The order within a tuple counts.
+//! - **The order within a collection.** A `HashMap`, a `HashSet` and a `BinaryHeap` have no fixed order, and serde
+//!   shows a set in the same way as a `Vec`. So the hashes of the elements are added up. The order within a tuple
+//!   counts.
 //! - **Empty fields**, and the order of fields. So a binary with an added field agrees with an older one until that
 //!   field is used. These are the fields that [`decode`](crate::decode) lets the older binary drop.
 //! - **What the encoding does not store**: the names of types, the width of numbers, newtypes, and `Some`.
@@ -52,8 +53,8 @@ impl Summary {
         Ok(pass.summary)
     }
 
-    /// Says where the state with this summary differs from the one with the summary `other`. The names of keys come from
-    /// `state`, which may be more recent.
+    /// Says where the state with this summary differs from the one with the summary `other`. The names of keys come
+    /// from `state`, which may be more recent.
     pub fn describe_difference(&self, other: &Self, state: &impl Serialize) -> String {
         let mut paths: Vec<&String> = self.fields.keys().chain(other.fields.keys()).collect();
         paths.retain(|path| self.fields.get(*path) != other.fields.get(*path));

@@ -167,8 +167,8 @@ impl<M: StateMachine> Typed<M> {
         Self { verifier: Verifier::Off, ..self }
     }
 
-    /// Makes the service [fail](Typed::failure) if it reaches the state of `digest` with other contents. Pass the newest
-    /// digest of the member's previous run.
+    /// Makes the service [fail](Typed::failure) if it reaches the state of `digest` with other contents. Pass the
+    /// newest digest of the member's previous run.
     #[must_use]
     pub fn expecting(self, digest: Option<Digest>) -> Self {
         Self { expected_digest: digest.map(Arc::new), ..self }

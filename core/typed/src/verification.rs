@@ -1,8 +1,8 @@
 //! Verifies the state of a type without any code from its author.
 //!
 //! The node [decides](iosdb_core::service::Integrity::digest_schedule) when a state gets a digest, and compares the
-//! digests of the members. A digest needs a clone of the state, which a [`DigestWorker`] hashes while the member goes on.
-//! The driver may store the newest [`Digest`]. A later run that reaches the same state, by loading a snapshot or by
+//! digests of the members. A digest needs a clone of the state, which a [`DigestWorker`] hashes while the member goes
+//! on. The driver may store the newest [`Digest`]. A later run that reaches the same state, by loading a snapshot or by
 //! executing the log again, must then get the same hash.
 
 use crate::{

@@ -17,8 +17,9 @@ pub struct Config {
     pub timeout: Duration,
     /// How long a joining member may take to catch up and become a voter. The default is 10 minutes.
     pub join_timeout: Duration,
-    /// Whether a member fails to start if it gets other replies or another state from its data than in its previous run.
-    /// The default is `true`. To accept the new result, set it to `false` for one run on all members of the cluster.
+    /// Whether a member fails to start if it gets other replies or another state from its data than in its previous
+    /// run. The default is `true`. To accept the new result, set it to `false` for one run on all members of the
+    /// cluster.
     pub check_replay: bool,
     /// Whether a member regularly hashes its state, to compare it with the other members and to measure its size. The
     /// default is `true`. With `false`, only commands and replies are compared, so the state can diverge unnoticed.

@@ -293,8 +293,8 @@ pub trait Integrity {
         None
     }
 
-    /// Begins a digest of the current state, which is that after `index`. The work may continue on another thread. There
-    /// is one digest at a time, and the result may be taken from a [blank](Service::blank) copy of this service.
+    /// Begins a digest of the current state, which is that after `index`. The work may continue on another thread.
+    /// There is one digest at a time, and the result may be taken from a [blank](Service::blank) copy of this service.
     fn begin_digest(&mut self, _index: Index) {}
 
     /// Returns the digest once it is finished.

@@ -215,6 +215,10 @@ fn state_message_encoding_is_stable() {
           2073747265616d
         Diverged b50c010005000000000000004bcfb32ff77a4073
           1840edbd01
+        StateDigest b50c01000900000000000000dee615c2085fdc1c
+          2e0940edbd01026162
+        DigestDiffers b50c0100090000000000000008bd48fd220edd53
+          2f0940edbd01026162
     ";
     check(&messages, expected);
 }

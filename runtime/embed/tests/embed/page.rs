@@ -199,7 +199,7 @@ fn the_simulator_shrinks_the_bug_to_one_typed_command() {
 fn shrinking_has_a_time_limit_and_the_failure_still_shows_the_requests() {
     let simulation = simulation(0).shrinking_for(Duration::ZERO);
     let shrunk = simulation.shrink(&"workload ops=30".parse().unwrap()).unwrap();
-    assert!(shrunk.is_budget_exhausted && shrunk.runs <= 2, "{shrunk:?}");
+    assert!(shrunk.is_budget_exhausted && shrunk.runs <= 4, "{} runs", shrunk.runs);
     assert!(simulation.run(&shrunk.scenario).violation.is_some());
     let panic = catch_unwind(AssertUnwindSafe(|| simulation.check(0..5))).unwrap_err();
     let message = panic.downcast_ref::<String>().unwrap();

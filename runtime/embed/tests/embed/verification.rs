@@ -4,7 +4,10 @@ use crate::{
     Site, assert_fails, eventually,
     page::{MEMBER_VARIABLE, Process},
 };
-use iosdb_core::service::Integrity;
+use iosdb_core::{
+    Configuration, ConfigurationSpec, Nanos, NodeId, NodeStep, Options, Output, RamCluster, StepObserver,
+    message::PeerMessage, service::Integrity,
+};
 use iosdb_embed::{
     Client, CodecError, Config, Context, Effect, Error, Index, Member, Saved, Start, StateMachine, decode, encode,
 };
@@ -317,6 +320,33 @@ fn a_load_that_does_not_restore_the_saved_state_is_noticed_unless_verification_i
     assert_eq!(site.start::<Users>(0, Start::Restart).unwrap().query(()).unwrap(), 1);
 }
 
+/// The other binary would close the link.
+#[test]
+fn a_leader_of_the_previous_release_gets_no_digest() {
+    struct DigestCount(usize);
+    impl StepObserver for DigestCount {
+        fn observe(&mut self, step: &NodeStep<'_>) {
+            let is_digest =
+                |output: &&Output| matches!(output, Output::Send { message: PeerMessage::StateDigest(_), .. });
+            self.0 += step.outputs.iter().filter(is_digest).count();
+        }
+    }
+    // Two followers send their digest, and repeat it after two seconds.
+    for (leader_level, digests) in [(1, 0), (2, 4)] {
+        let spec = ConfigurationSpec { members: [0, 1, 2].map(NodeId).into(), ..Default::default() };
+        let configuration = Configuration::new(spec).unwrap();
+        let mut cluster: RamCluster<_, _> =
+            RamCluster::formatted(configuration, Options::default(), Typed::<Meter>::default(), DigestCount(0));
+        for (id, level) in [(0, leader_level), (1, 2), (2, 2)] {
+            cluster.options.level = level;
+            cluster.start(NodeId(id)).unwrap();
+        }
+        assert!(cluster.elect(NodeId(0)));
+        cluster.run_for(Nanos::secs(3));
+        assert_eq!(cluster.observer.0, digests);
+    }
+}
+
 /// Any value as the state of a service.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct State<T>(T);
@@ -368,7 +398,7 @@ fn the_hash_ignores_order_and_empty_fields_and_nothing_else() {
     }
     assert_eq!(hash(vec![1, 2, 3]), hash(vec![3, 1, 2]));
     // Members of consecutive releases compare their hashes.
-    assert_eq!(hash((new("a".to_owned()), BTreeMap::from([(-1, Ok::<_, ()>(0.5))]))), 0);
+    assert_eq!(hash((new("a".to_owned()), BTreeMap::from([(-1, Ok::<_, ()>(0.5))]))), 13_908_935_118_192_491_135);
 
     let different = [
         hash(vec![old]),

@@ -52,8 +52,8 @@ macro_rules! kinds {
 }
 
 kinds! {
-    // `ClusterQuery` is not a goal: only the real runtime sends it, and the simulator does not run that code. The store has
-    // no digests.
+    // `ClusterQuery` is not a goal: only the real runtime sends it, and the simulator does not run that code. The store
+    // has no digests.
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck

@@ -215,8 +215,8 @@ impl Simulation {
     /// Searches for the smallest scenario that fails in the same way as `scenario`. If possible, the result has an
     /// explicit line for each request instead of a random workload. Returns `None` if `scenario` does not fail.
     ///
-    /// The search prints its progress to stderr. At the [time limit](Simulation::shrinking_for), it returns the smallest
-    /// scenario so far.
+    /// The search prints its progress to stderr. At the [time limit](Simulation::shrinking_for), it returns the
+    /// smallest scenario so far.
     pub fn shrink(&self, scenario: &Scenario) -> Option<Shrunk> {
         let progress = Progress::start(self.shrink_time);
         // Each stage leaves time for the later ones.

@@ -1,5 +1,5 @@
-//! The time limit and the progress messages of shrinking a user's failure. A user's type can be arbitrarily slow, so the
-//! shrinker's budget of events does not bound the wait.
+//! The time limit and the progress messages of shrinking a user's failure. A user's type can be arbitrarily slow, so
+//! the shrinker's budget of events does not bound the wait.
 
 #![expect(clippy::disallowed_types, reason = "real time only limits the search, and affects no run")]
 

@@ -49,7 +49,8 @@ impl World {
         }
     }
 
-    /// Whether the cluster has begun with a version that the old binary does not support, or a client has requested one.
+    /// Whether the cluster has begun with a version that the old binary does not support, or a client has requested
+    /// one.
     pub(super) fn may_old_binary_be_rejected(&self) -> bool {
         let Some(system_under_test) = &self.system_under_test else { return false };
         let Some(old) = &system_under_test.old else { return false };

@@ -25,9 +25,9 @@
 //! example because the third member is down, stops both the follower and the leader.
 //!
 //! A digest changes neither the log nor the state hash. So a binary without digests can be a member at the same time,
-//! and is merely not compared. The only effect of a digest is that a member stops, which is as safe as a crash. A member
-//! stops only if it holds two different digests of one revision, one of them its own. So a lost, repeated or late
-//! message, or one from a deposed leader, cannot stop a member of a cluster in which all states are equal.
+//! and is merely not compared. The only effect of a digest is that a member stops, which is as safe as a crash. A
+//! member stops only if it holds two different digests of one revision, one of them its own. So a lost, repeated or
+//! late message, or one from a deposed leader, cannot stop a member of a cluster in which all states are equal.
 
 use super::PeerEvidence;
 use crate::{
@@ -236,8 +236,8 @@ impl Replica {
         self.peer_evidence.digests.reported.insert(from, digest);
     }
 
-    /// Compares a follower's newest digest with this leader's. That is repeated at every heartbeat, because the leader's
-    /// own digest and those of the other followers may be finished later.
+    /// Compares a follower's newest digest with this leader's. That is repeated at every heartbeat, because the
+    /// leader's own digest and those of the other followers may be finished later.
     #[inline]
     pub(crate) fn compare_digest(&mut self, context: &mut StepContext, from: NodeId) {
         let digests = &mut self.peer_evidence.digests;

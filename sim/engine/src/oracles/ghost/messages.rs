@@ -6,7 +6,7 @@ use super::{
 };
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Batch, ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, REQUEST_OVERHEAD, View,
+    Batch, Command, ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, REQUEST_OVERHEAD, View,
     journal::SnapshotMeta,
     message::{ClientResponse, Hello, PeerMessage, Promise, ReadMode, RequestKey},
 };
@@ -352,6 +352,14 @@ impl Ghost {
 
     fn check_batch_size(&mut self, node: NodeId, batch: &Batch) -> Result<(), PropertyViolation> {
         let commands = batch.len();
+        // The limits apply to the commands of clients. For a request of its own, a leader opens and closes a session.
+        if commands == 3
+            && let [Command::Register, Command::Request { session, .. }, Command::Close { session: closed }] =
+                batch.commands().collect::<Vec<_>>()[..]
+            && session == closed
+        {
+            return Ok(());
+        }
         self.check_bound(node, "batch", commands, self.options.max_batch)?;
         let bytes = batch.bytes().len().saturating_sub(commands.saturating_mul(REQUEST_OVERHEAD));
         // A single request above the limit gets a batch of its own.
