@@ -187,7 +187,7 @@ fn simulation(first_receiver: u64) -> Simulation {
 
 #[test]
 fn the_simulator_shrinks_the_bug_to_one_typed_command() {
-    let simulation = simulation(0);
+    let simulation = simulation(0).shrinking_for(Duration::MAX);
     let shrunk = simulation.shrink(&"workload ops=30".parse().unwrap()).unwrap();
     let text = shrunk.scenario.to_string();
     assert_eq!(text.matches("propose Transfer from=").count(), 1, "{text}");

@@ -71,6 +71,7 @@ fn find_bugs_and_shrink(bugs_to_shrink: &[u8]) {
         if !bugs_to_shrink.contains(&bug) {
             continue;
         }
+        let simulation = simulation.shrinking_for(Duration::MAX);
         let shrunk = simulation.shrink(&failure.scenario).expect("the scenario fails");
         let text = shrunk.scenario.to_string();
         println!("{}\n{text}", shrunk.violation);

@@ -32,7 +32,7 @@ use std::{
     time::Duration,
 };
 
-const DEFAULT_SHRINK_TIME: Duration = Duration::from_secs(15);
+const DEFAULT_SHRINK_TIME: Duration = Duration::from_secs(20);
 
 /// Runs clusters of your own replicated service, with every fault that the simulator knows.
 ///
@@ -165,7 +165,7 @@ impl Simulation {
         Self { system_under_test: Arc::new(ServiceUnderTest { service, old, ..system_under_test }), ..self }
     }
 
-    /// Limits the time that [`Simulation::shrink`] takes. The default is 15 seconds. The runs that confirm the result
+    /// Limits the time that [`Simulation::shrink`] takes. The default is 20 seconds. The runs that confirm the result
     /// come on top of that.
     #[must_use]
     pub fn shrinking_for(self, limit: Duration) -> Self {
@@ -218,15 +218,16 @@ impl Simulation {
     /// The search prints its progress to stderr. At the [time limit](Simulation::shrinking_for), it returns the
     /// smallest scenario so far.
     pub fn shrink(&self, scenario: &Scenario) -> Option<Shrunk> {
-        let progress = Progress::start(self.shrink_time);
-        // Each stage leaves time for the later ones.
-        let sequences_deadline = progress.after_percent(30);
+        let violation = self.run(scenario).violation?;
+        let progress = Progress::start(self.shrink_time, scenario);
+        // Each stage leaves time for the later ones. The first gets the most, because it usually has the best result.
+        let has_time = || progress.check_deadline(progress.after_percent(60));
         let mut runner = TimedRunner::new(self.world(), &progress, Duration::MAX);
-        let has_time = || progress.check_deadline(sequences_deadline);
-        if let Some(shrunk) = sequences::find_shortest(&self.system_under_test, scenario, &mut runner, &has_time) {
-            return Some(shrunk);
+        let shortest = sequences::find_shortest(&self.system_under_test, scenario, &violation, &mut runner, &has_time);
+        if shortest.is_some() {
+            return shortest;
         }
-        let mut runner = TimedRunner::new(self.world(), &progress, progress.after_percent(70));
+        let mut runner = TimedRunner::new(self.world(), &progress, progress.after_percent(80));
         let mut shrunk = shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut runner)?;
         shrunk.is_budget_exhausted |= runner.has_skipped_runs;
         let mut runner = TimedRunner::new(self.world(), &progress, self.shrink_time);

@@ -32,9 +32,10 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub fn start(limit: Duration) -> Self {
+    pub fn start(limit: Duration, failing: &Scenario) -> Self {
         let next_report = Cell::new(REPORT_INTERVAL);
-        Self { started_at: Instant::now(), limit, next_report, runs: Cell::new(0), failing_lines: Cell::new(0) }
+        let failing_lines = Cell::new(failing.to_string().lines().count());
+        Self { started_at: Instant::now(), limit, next_report, runs: Cell::new(0), failing_lines }
     }
 
     /// The deadline at which this share of the time is used up.

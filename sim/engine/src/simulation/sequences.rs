@@ -33,15 +33,19 @@ const PAUSES: [Nanos; 6] = [PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, Nanos::m
 
 type Sequence = Vec<(Time, Request)>;
 
-/// Searches for the shortest sequence of requests that fails like `original` without any fault. Returns `None` if it
-/// finds none while `has_time` is true.
+/// Searches for the shortest sequence of requests that causes the `violation` of `original` without any fault. Returns
+/// `None` if it finds none while `has_time` is true.
 pub(super) fn find_shortest(
     system_under_test: &ServiceUnderTest,
     original: &Scenario,
+    violation: &Violation,
     world: &mut dyn Runner,
     has_time: &dyn Fn() -> bool,
 ) -> Option<Shrunk> {
-    let property = world.run(original).violation.filter(|violation| violation.oracle == Oracle::Health)?.property();
+    if violation.oracle != Oracle::Health {
+        return None;
+    }
+    let property = violation.property();
     let mut search = Search { system_under_test, original, property, executed: 0 };
     let mut best: Option<(usize, Shrunk)> = None;
     for seed in 0.. {

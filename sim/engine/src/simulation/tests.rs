@@ -128,7 +128,7 @@ fn each_bug_is_found_and_shrunk() {
         let simulation = simulation(Some(bug));
         let failure = simulation.find(0..2000).unwrap_or_else(|| panic!("{bug:?} is not found"));
         assert_eq!(failure.violation.oracle, oracle, "{bug:?}: {}", failure.violation);
-        let shrunk = simulation.shrink(&failure.scenario).unwrap();
+        let shrunk = simulation.clone().shrinking_for(std::time::Duration::MAX).shrink(&failure.scenario).unwrap();
         assert!(shrunk.size.lines < shrunk.original_size.lines, "{bug:?}");
         assert!(simulation.explain(&shrunk.scenario).contains("What went wrong"));
     }
