@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The shortest time between two digests. The node rounds it up to 268 ms.
 const INTERVAL_MIN: Nanos = Nanos::millis(250);
 /// The time between two digests, for each byte of the state. Cloning, hashing and dropping a byte takes about 2 ns.
-const INTERVAL_NANOS_PER_BYTE: u64 = 128;
+const INTERVAL_NANOS_PER_BYTE: u64 = 256;
 /// A generous estimate of the time for cloning a byte.
 const CLONE_NANOS_PER_BYTE: u64 = 4;
 /// The nesting of an encoded [`Digest`], with some reserve.
@@ -88,7 +88,7 @@ impl Digest {
     }
 }
 
-/// The schedule that keeps the digests of a state of `size` bytes below 2 % of one CPU.
+/// The schedule that keeps the digests of a state of `size` bytes below 1 % of one CPU.
 pub(crate) fn schedule(size: u64, is_urgent: bool) -> DigestSchedule {
     let interval = Nanos(size.saturating_mul(INTERVAL_NANOS_PER_BYTE)).max(INTERVAL_MIN);
     DigestSchedule { interval, pause: Nanos(size.saturating_mul(CLONE_NANOS_PER_BYTE)), is_urgent }
