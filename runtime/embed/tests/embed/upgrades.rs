@@ -250,10 +250,12 @@ fn only_a_new_cluster_begins_with_the_lowest_version_of_its_members() {
 }
 
 #[test]
-fn a_simulated_cluster_runs_every_command_with_the_version_of_its_binary() {
+fn a_new_simulated_cluster_runs_every_command_with_the_version_of_its_binary() {
     let check = |applied: Applied<Second>| assert_eq!(applied.context.version, 2);
     let simulation = Simulation::interactive(|random, _| request(random), check);
-    assert_eq!(simulation.find(0..5).map(|run| (run.seed, run.violation)), None);
+    for scenario in (0..5).map(|seed| simulation.scenario(seed)).filter(|scenario| !scenario.cluster.restored) {
+        assert_eq!(simulation.run(&scenario).violation, None, "seed {}", scenario.seed);
+    }
     // The first leader crashes before or after its raise is chosen.
     for event in ["proposes", "accepts", "chooses", "applies"] {
         let text = format!("workload ops=5\nwhen any {event} crash it power for=100ms");

@@ -30,6 +30,10 @@ pub(crate) fn with_upgrade_actions(scenario: &Scenario, old_version: Option<u32>
     };
     let mut extended = scenario.clone();
     let first_version = old_version.unwrap_or(version);
+    // Only a new cluster gets its version automatically.
+    if first_version > 1 && scenario.cluster.restored {
+        extended.plan.extend(raises([10, 25, 40], first_version));
+    }
     if old_version.is_some() {
         let nodes: Vec<_> = scenario.cluster.members().into_iter().map(Target::Node).collect();
         let steps: Vec<_> = [true, false, true].iter().flat_map(|new| nodes.iter().map(|node| (*node, *new))).collect();

@@ -214,7 +214,8 @@ mod tests {
             let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
             let replies = vec![CommandReply::Value { value: data(value), metadata }];
             fixture.history.end(4, get, Outcome::Done { revision: Some(1), answers: replies });
-            let verdict = HistoryCheck { system_under_test: None }.observe(&fixture.event(Kind::RunEnded));
+            let verdict =
+                HistoryCheck { system_under_test: None, first_version: None }.observe(&fixture.event(Kind::RunEnded));
             assert_eq!(violated_oracle_of(verdict), expected);
             assert_eq!(fixture.tally.borrow().checks.get(Oracle::Linearizability), 1);
         }
