@@ -185,7 +185,7 @@ fn clients_return_the_memory_that_they_have_borrowed_from_the_data() {
     let mut sockets = Vec::new();
     for _ in 0..80 {
         let mut socket = fixture.connect();
-        fixture.now += Nanos::millis(1);
+        fixture.now = fixture.now + Nanos::millis(1);
         fixture.identify(&mut socket);
         sockets.push(socket);
     }
