@@ -7,7 +7,8 @@ use crate::{
     disk::{Disk, Persistence},
     event_logger::NodeEventLogger,
     event_loop::{
-        EventLoop, ExitReason, Resources, first_service::FirstServiceNotifier, gate::GateDriver, member_status,
+        EventLoop, ExitReason, Resources, first_service::FirstServiceNotifier, fragmentation::FragmentationMonitor,
+        gate::GateDriver, member_status,
     },
     events::EventLog,
     gateway::{Gateway, NativeOnly, Scope},
@@ -234,6 +235,7 @@ impl Server {
         let (first_service_sender, first_service) = mpsc::channel();
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
             let stop = Arc::<AtomicBool>::default();
+            let fragmentation = FragmentationMonitor::new(&config.limits);
             // The gateway cannot move to another thread, so it is created on this thread.
             let (mut event_loop, directory) = match open(config, service, doctor, &stop) {
                 Ok((mut event_loop, directory, waker, metrics)) => {
@@ -250,6 +252,7 @@ impl Server {
                     return ExitReason::Stopped;
                 }
             };
+            event_loop.fragmentation = Some(fragmentation);
             event_loop.first_service = Some(FirstServiceNotifier::new(first_service_sender, is_serving));
             let end = event_loop.run();
 

@@ -114,6 +114,11 @@ impl<S: Service> Node<S> {
         states + own.snapshot_overhead() + self.memory_snapshot.as_ref().map_or(0, MemorySnapshot::held_bytes)
     }
 
+    /// Starts a [defragmentation](crate::service::Costs::defragment). Only a driver can tell when that is needed.
+    pub fn defragment(&mut self) {
+        self.machine.service_mut().defragment();
+    }
+
     // ---- Taking a snapshot.
 
     pub(super) fn reorder_snapshot_if_memory_is_short(&mut self, out: &mut Vec<Output>) {

@@ -47,6 +47,11 @@ impl<K: Ord + Clone, V> Capture<K, V> {
         }
     }
 
+    /// The number of keys whose original value, or absence, is saved.
+    pub fn saved_count(&self) -> usize {
+        self.originals.len()
+    }
+
     /// Passes the next key and its value to `take`. `first_after` finds the first key after a bound in the current map.
     pub fn step<'m>(
         &mut self,

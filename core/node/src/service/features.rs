@@ -210,6 +210,10 @@ pub trait Costs {
 
     /// Frees a bounded amount of memory that the state no longer needs. This must not change the replicated state.
     fn free_garbage(&mut self) {}
+
+    /// Starts to move the state to new allocations, so that the allocator can reuse pages that are mostly empty.
+    /// [`Costs::free_garbage`] does that work in steps.
+    fn defragment(&mut self) {}
 }
 
 /// Counters of a service's activity, for metrics. Members may have started counting at different times, so no reply and

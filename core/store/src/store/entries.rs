@@ -150,6 +150,18 @@ impl Entries {
         Some(&mut self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE])
     }
 
+    pub fn slot_mut(&mut self, slot: usize) -> Option<(&Key, &mut Entry)> {
+        let (key, entry) = self.slots.get_mut(slot / CHUNK_SIZE)?.get_mut(slot % CHUNK_SIZE)?;
+        Some((key, entry))
+    }
+
+    /// Replaces the stored copies of the key in `slot` with an equal key.
+    pub fn replace_key(&mut self, slot: usize, key: Key) {
+        self.slot_by_key.remove(&key);
+        self.slot_by_key.insert(key.clone(), slot as u32);
+        self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE].0 = key;
+    }
+
     pub fn last_key(&self) -> Option<&Key> {
         self.slot_by_key.last_key_value().map(|(key, _)| key)
     }

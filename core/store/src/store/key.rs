@@ -51,6 +51,10 @@ impl Key {
         }
     }
 
+    pub fn is_on_heap(&self) -> bool {
+        self.long_key.is_some()
+    }
+
     /// Eight bytes of the head, as a number that sorts like those bytes.
     #[inline]
     fn head_word(&self, index: usize) -> u64 {

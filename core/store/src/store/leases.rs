@@ -9,7 +9,10 @@ use super::{
     scrub::{HashSummed, SumCheck},
 };
 use crate::watch::deletion_bytes;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 use core::ops::Bound;
 use iosdb_core::{
     LeaseId, Nanos, Time,
@@ -37,7 +40,8 @@ pub(super) struct Expiry {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Lease {
     expiry: Expiry,
-    keys: BTreeSet<Key>,
+    /// The number of keys that are attached.
+    key_count: usize,
     /// The size of the watch events for the deletion of all these keys. When the lease expires or is revoked, the keys
     /// are deleted at a single revision.
     deletion_bytes: usize,
@@ -51,17 +55,26 @@ pub(super) fn deletion_work(key: &[u8]) -> Work {
 /// All leases.
 ///
 /// - `by_expiry` holds one entry per lease, ordered by expiry time.
+/// - `keys` holds the keys of all leases. A set for each lease would take several times the memory, because most leases
+///   have only one key.
 /// - `fingerprint` is the sum of the leases' hashes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Leases {
     leases: BTreeMap<LeaseId, Lease>,
     by_expiry: BTreeSet<(Time, LeaseId)>,
+    keys: BTreeSet<(LeaseId, Key)>,
     fingerprint: u64,
     /// The next lease id in a restored cluster. In a cluster that was never restored it is 0, and ids are derived from
     /// log positions.
     pub id_counter: u64,
     capture: Option<Capture<LeaseId, Expiry>>,
     check: SumCheck<LeaseId>,
+}
+
+/// The part of [`Leases::keys`] that holds the keys of `lease` from `first` on.
+fn key_range(lease: LeaseId, first: Key) -> (Bound<(LeaseId, Key)>, Bound<(LeaseId, Key)>) {
+    let next_lease = lease.0.checked_add(1).map(|id| (LeaseId(id), Key::new(b"")));
+    (Bound::Included((lease, first)), next_lease.map_or(Bound::Unbounded, Bound::Excluded))
 }
 
 impl Expiry {
@@ -103,8 +116,12 @@ impl Leases {
     }
 
     /// The keys of a lease, in order.
-    pub fn keys(&self, lease: LeaseId) -> impl ExactSizeIterator<Item = &Key> + DoubleEndedIterator {
-        self.leases.get(&lease).map(|lease| lease.keys.iter()).unwrap_or_default()
+    pub fn keys(&self, lease: LeaseId) -> impl DoubleEndedIterator<Item = &Key> {
+        self.keys.range(key_range(lease, Key::new(b""))).map(|(_, key)| key)
+    }
+
+    pub fn key_count(&self, lease: LeaseId) -> usize {
+        self.leases.get(&lease).map_or(0, |lease| lease.key_count)
     }
 
     /// The lease's first key at or after `from`.
@@ -113,7 +130,7 @@ impl Leases {
     }
 
     pub fn keys_from<'l>(&'l self, lease: LeaseId, from: &Key) -> impl Iterator<Item = &'l Key> + use<'l> {
-        self.leases.get(&lease).map(|lease| lease.keys.range::<Key, _>(from..)).unwrap_or_default()
+        self.keys.range(key_range(lease, from.clone())).map(|(_, key)| key)
     }
 
     /// Like [`Leases::ids_from`], but includes the leases that have expired and are not removed yet.
@@ -132,10 +149,10 @@ impl Leases {
     }
 
     /// Whether the lease already holds this key, or can add it and still be deleted within the limits.
-    pub fn can_attach(&self, lease: LeaseId, key: &[u8], bytes_max: usize, work_max: Work) -> bool {
-        let Some(lease) = self.leases.get(&lease) else { return false };
+    pub fn can_attach(&self, id: LeaseId, key: &[u8], bytes_max: usize, work_max: Work) -> bool {
+        let Some(lease) = self.leases.get(&id) else { return false };
         lease.deletion_bytes + deletion_bytes(key) <= bytes_max && lease.deletion_work + deletion_work(key) <= work_max
-            || lease.keys.contains(&Key::new(key))
+            || self.keys.contains(&(id, Key::new(key)))
     }
 
     pub fn count(&self) -> usize {
@@ -158,8 +175,7 @@ impl Leases {
         self.save_for_snapshot(lease);
         self.replace_hash(lease, 0, expiry.hash(lease));
         self.by_expiry.insert((expiry.end, lease));
-        let before =
-            self.leases.insert(lease, Lease { expiry, keys: BTreeSet::new(), deletion_bytes: 0, deletion_work: 0 });
+        let before = self.leases.insert(lease, Lease { expiry, key_count: 0, deletion_bytes: 0, deletion_work: 0 });
         assert!(before.is_none(), "lease {lease} is granted twice");
     }
 
@@ -176,12 +192,12 @@ impl Leases {
     }
 
     /// Removes a lease, and returns its keys.
-    pub fn remove(&mut self, lease: LeaseId) -> Option<BTreeSet<Key>> {
+    pub fn remove(&mut self, lease: LeaseId) -> Option<Vec<Key>> {
         self.save_for_snapshot(lease);
-        let Lease { expiry, keys, .. } = self.leases.remove(&lease)?;
+        let Lease { expiry, .. } = self.leases.remove(&lease)?;
         self.replace_hash(lease, expiry.hash(lease), 0);
         self.by_expiry.remove(&(expiry.end, lease));
-        Some(keys)
+        Some(self.keys.extract_if(key_range(lease, Key::new(b"")), |_| true).map(|(_, key)| key).collect())
     }
 
     fn replace_hash(&mut self, lease: LeaseId, before: u64, after: u64) {
@@ -204,16 +220,25 @@ impl Leases {
         }
         let bytes = deletion_bytes(key.as_slice());
         if let Some(lease) = self.leases.get_mut(&from)
-            && lease.keys.remove(key)
+            && self.keys.remove(&(from, key.clone()))
         {
+            lease.key_count -= 1;
             lease.deletion_bytes -= bytes;
             lease.deletion_work -= deletion_work(key.as_slice());
         }
         if let Some(lease) = self.leases.get_mut(&to)
-            && lease.keys.insert(key.clone())
+            && self.keys.insert((to, key.clone()))
         {
+            lease.key_count += 1;
             lease.deletion_bytes += bytes;
             lease.deletion_work += deletion_work(key.as_slice());
+        }
+    }
+
+    /// Replaces the stored copy of a key of `lease`, which may be [`LeaseId::NONE`], with an equal key.
+    pub fn replace_key(&mut self, lease: LeaseId, key: &Key) {
+        if self.exists(lease) {
+            self.keys.replace((lease, key.clone()));
         }
     }
 
@@ -221,12 +246,12 @@ impl Leases {
     /// store that is attached to a lease.
     pub fn audit(&self, attached: BTreeSet<(LeaseId, &Key)>, has_snapshot: bool) -> AuditResult {
         let leases = || self.leases.iter();
-        let keys = leases().flat_map(|(id, lease)| lease.keys.iter().map(|key| (*id, key)));
-        audit::compare("keys of leases", keys.collect(), attached)?;
-        for lease in self.leases.values() {
-            let bytes = lease.keys.iter().map(|key| deletion_bytes(key.as_slice())).sum();
+        audit::compare("keys of leases", self.keys.iter().map(|(id, key)| (*id, key)).collect(), attached)?;
+        for (id, lease) in leases() {
+            audit::compare("number of keys of a lease", lease.key_count, self.keys(*id).count())?;
+            let bytes = self.keys(*id).map(|key| deletion_bytes(key.as_slice())).sum();
             audit::compare("deletion bytes of a lease", lease.deletion_bytes, bytes)?;
-            let work = lease.keys.iter().map(|key| deletion_work(key.as_slice())).sum();
+            let work = self.keys(*id).map(|key| deletion_work(key.as_slice())).sum();
             audit::compare("deletion work of a lease", lease.deletion_work, work)?;
         }
         let by_expiry = leases().map(|(id, lease)| (lease.expiry.end, *id)).collect();
@@ -243,6 +268,11 @@ impl Leases {
         if let Some(capture) = &mut self.capture {
             capture.save_original(&lease, || self.leases.get(&lease).map(|lease| lease.expiry));
         }
+    }
+
+    /// The approximate memory use of the leases that are saved for the snapshot in progress, in bytes.
+    pub fn bytes_saved_for_snapshot(&self) -> u64 {
+        self.capture.as_ref().map_or(0, |capture| LEASE_BYTES * capture.saved_count() as u64)
     }
 
     pub fn snapshot_begin(&mut self) {

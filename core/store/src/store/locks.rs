@@ -39,7 +39,7 @@ impl Store {
             let row_start = rows.len();
             let has_row = lock_range.is_none() || key.is_some_and(|key| lock_request_of(key, lease).is_some());
             if has_row {
-                let key_count = if lock_range.is_none() { self.leases.keys(lease).len() as u64 } else { 0 };
+                let key_count = if lock_range.is_none() { self.leases.key_count(lease) as u64 } else { 0 };
                 self.lease_row(lease, key, key_count, writer.idle_time).encode(&mut rows);
             }
             if visited == self.work_limits.range_keys

@@ -8,6 +8,7 @@ mod capacity;
 mod changes;
 mod conversion;
 mod cost;
+mod defragment;
 mod deletions;
 mod entries;
 mod entry_capture;
@@ -151,6 +152,7 @@ pub struct Store {
     /// The state of the stream of changes that continuous backups read.
     stream: stream::Stream,
     snapshot_progress: Option<snapshot::SnapshotProgress>,
+    defragmentation: Option<defragment::Defragmentation>,
     checks: scrub::ScrubState,
 }
 
@@ -229,6 +231,7 @@ impl Store {
             timestamps: Timestamps::new(&work_limits),
             stream: stream::Stream::default(),
             snapshot_progress: None,
+            defragmentation: None,
             checks: scrub::ScrubState::default(),
         }
     }
@@ -541,7 +544,7 @@ impl Costs for Store {
     fn snapshot_overhead(&self) -> u64 {
         let saved_entries = self.snapshot_progress.as_ref().map_or(0, |progress| progress.entries.saved_bytes());
         let garbage = self.history.compacted_bytes().saturating_sub(self.compacted_bytes_max());
-        saved_entries + self.history.bytes_saved_for_snapshot() + garbage
+        saved_entries + self.leases.bytes_saved_for_snapshot() + self.history.bytes_saved_for_snapshot() + garbage
     }
 
     fn reorder_snapshot(&mut self) {
@@ -567,11 +570,16 @@ impl Costs for Store {
     }
 
     fn has_garbage(&self) -> bool {
-        self.history.can_free(self.compacted_bytes_max())
+        self.history.can_free(self.compacted_bytes_max()) || self.defragmentation.is_some()
     }
 
     fn free_garbage(&mut self) {
         self.free_compacted(history::FREED_BYTES_PER_STEP);
+        self.continue_defragmentation();
+    }
+
+    fn defragment(&mut self) {
+        self.begin_defragmentation();
     }
 }
 

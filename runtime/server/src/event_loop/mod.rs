@@ -15,6 +15,7 @@
 //! the client side, which runs on this thread or on [workers](crate::clients::Workers).
 
 pub(crate) mod first_service;
+pub(crate) mod fragmentation;
 pub(crate) mod gate;
 mod relays;
 mod cluster_queries;
@@ -114,6 +115,7 @@ pub(crate) struct EventLoop<S> {
     /// `None` once the member has begun to serve.
     pub(crate) first_service: Option<first_service::FirstServiceNotifier>,
     pub(crate) local_reads: Option<QueuedReads>,
+    pub(crate) fragmentation: Option<fragmentation::FragmentationMonitor>,
     slow_log: SlowLog,
     output_stats: OutputStats,
     host_info: HostInfo,
@@ -229,6 +231,7 @@ impl<S: Service> EventLoop<S> {
             leaders: LeaderPublisher::default(),
             first_service: None,
             local_reads: None,
+            fragmentation: None,
             slow_log,
             output_stats,
             host_info,
@@ -356,7 +359,12 @@ impl<S: Service> EventLoop<S> {
         }
         let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
-        self.clients.set_node_bytes(pooled_bytes(&self.node));
+        let node_bytes = pooled_bytes(&self.node);
+        self.clients.set_node_bytes(node_bytes);
+        if self.fragmentation.as_mut().is_some_and(|monitor| monitor.poll(now, node_bytes)) {
+            tracing::debug!("defragmenting the memory of the data");
+            self.node.defragment();
+        }
         if !*has_backlog {
             self.clients.receive(now, self.poll.registry(), inputs);
         }

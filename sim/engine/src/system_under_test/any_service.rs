@@ -245,6 +245,10 @@ impl Costs for AnyService {
         delegate!(self, service => service.snapshot_overhead())
     }
 
+    fn defragment(&mut self) {
+        delegate!(self, service => service.defragment());
+    }
+
     fn reorder_snapshot(&mut self) {
         delegate!(self, service => service.reorder_snapshot());
     }

@@ -92,7 +92,7 @@ pub(super) struct Change {
 
 impl Change {
     /// The approximate memory use of this change, in bytes.
-    fn weight(&self) -> u64 {
+    pub fn weight(&self) -> u64 {
         let before = self.before.as_ref().map_or(0, |entry| entry.value.len());
         CHANGE_BYTES + (self.key.as_slice().len() + before) as u64
     }
@@ -314,6 +314,12 @@ impl History {
     pub fn in_memory(&self, Position(position): Position) -> Option<&Change> {
         let chunk = (position / CHUNK_SIZE).checked_sub(self.first_chunk)?;
         self.chunks.get(chunk as usize)?.changes.get((position % CHUNK_SIZE) as usize)?.as_ref()
+    }
+
+    /// The caller must not change anything that the change's hash or weight depends on.
+    pub fn in_memory_mut(&mut self, Position(position): Position) -> Option<&mut Change> {
+        let chunk = (position / CHUNK_SIZE).checked_sub(self.first_chunk)?;
+        self.chunks.get_mut(chunk as usize)?.changes.get_mut((position % CHUNK_SIZE) as usize)?.as_mut()
     }
 
     /// The links of a change in memory.
