@@ -62,8 +62,10 @@ impl Target {
             let members = file.members.len().max(source.inventory.members);
             file.members.resize(members, file.members[0].clone());
         }
-        let memory = arguments.memory.or(file.memory).unwrap_or_else(memory_limit);
-        file.memory = budget.or(file.memory);
+        // A member obeys its setting `memory`, however large its machine is.
+        let is_limited_by_setting = file.memory.is_some_and(|setting| budget.is_none_or(|budget| setting < budget));
+        let memory = if is_limited_by_setting { file.memory } else { arguments.memory }.unwrap_or_else(memory_limit);
+        file.memory = if is_limited_by_setting { file.memory } else { budget };
         file.disk = arguments.disk.or(file.disk);
         Ok(Self { file, memory, origin, flags: report })
     }

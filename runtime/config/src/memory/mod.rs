@@ -221,7 +221,7 @@ impl ClusterFile {
     fn reservations_within(&self, budgets: Budgets) -> Result<Reservations, BudgetExceeded> {
         let setting = self.max_state_bytes;
         let rollback_division = |quota| self.divide(budgets.rollback, SnapshotNeeds::SecondCopy, quota);
-        let rollback_bytes = rollback_division(setting)
+        let rollback_bytes = rollback_division(setting.filter(|_| !self.is_quota_from_flag))
             .or_else(|_| rollback_division(None))
             .map_or(0, |division| division.service_bytes);
         // The other limits are the same at both levels. They shrink only if the operator's quota needs their memory.
@@ -378,6 +378,17 @@ mod tests {
     fn below_level_2_the_quota_is_that_of_the_first_release() {
         let quota = |mebibytes| in_container(mebibytes).options.capacity.unwrap().quota_bytes / MIB;
         assert_eq!([256, 2048, 8192, 32_768].map(quota), [26, 349, 1593, 7952]);
+    }
+
+    #[test]
+    fn etcds_flag_does_not_raise_the_quota_of_level_1() {
+        let file = ClusterFile { memory: Some(448 * MIB), ..ClusterFile::default() };
+        let quotas = |file: &ClusterFile| {
+            let options = file.reservations().unwrap().options;
+            [options.capacity, options.upgraded_capacity].map(|capacity| capacity.unwrap().quota_bytes)
+        };
+        let with_flag = ClusterFile { max_state_bytes: Some(100 * MIB), is_quota_from_flag: true, ..file.clone() };
+        assert_eq!(quotas(&with_flag), [quotas(&file)[0], 100 * MIB]);
     }
 
     #[test]

@@ -69,7 +69,10 @@ impl Flags {
         // If the settings do not fit into the member's resources, the error is reported later, when the member starts.
         let affordable_quota = file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
         let quota = u64::try_from(self.number::<i64>("quota-backend-bytes")?).ok();
-        file.max_state_bytes = file.max_state_bytes.or(quota.filter(|quota| (1..affordable_quota).contains(quota)));
+        if file.max_state_bytes.is_none() {
+            file.max_state_bytes = quota.filter(|quota| (1..affordable_quota).contains(quota));
+            file.is_quota_from_flag = file.max_state_bytes.is_some();
+        }
         Ok(file)
     }
 
@@ -183,7 +186,11 @@ impl Flags {
 /// lines set one. In Ios the buffers for large requests reduce the quota, so the limit rises only as far as leaves half
 /// of the quota.
 fn raise_request_limit(file: &mut ClusterFile, wanted: usize) {
-    let quota = |file: &ClusterFile| file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
+    // The quota of level 1 decides, so that the limit and that quota are the same as with version 1.0.0-rc.3.
+    let quota = |file: &ClusterFile| {
+        let capacity = file.reservations().ok().and_then(|reserved| reserved.options.capacity);
+        capacity.map_or(0, |capacity| capacity.quota_bytes)
+    };
     let original_limit = file.limits.request_bytes;
     let original_quota = quota(file);
     file.limits.request_bytes = wanted.min(REQUEST_BYTES_MAX);
