@@ -15,6 +15,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Lease | Oracle::Permissions | Oracle::Roles | Oracle::Scrub => 10.0,
         Oracle::Undo => 1.5,
         Oracle::Survival => 1.0,
+        Oracle::Handover => 0.5,
         Oracle::Etcd => 33.4,
         // Counted only in seeds that put the cluster under load and lose no messages.
         Oracle::Stability | Oracle::Resumption | Oracle::Amplification => 4.0,

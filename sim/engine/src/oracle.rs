@@ -148,6 +148,13 @@ oracles! {
     /// Checked in scenarios with the directive `lifecycle`. See `world/fleet/guarantees.rs` and `rules.rs` beside it.
     Lifecycle = "lifecycle", "No write is lost without a warning, and clusters stop each other only by the rules.",
     Scrub = "scrub", "A running member finds and repairs its damaged files.",
+    /// With lazy seals, the second copy of a record's header is durable within five times `seal_idle` plus a few syncs.
+    Seal = "seal", "Corruption of a record is detectable soon after it is written.",
+    /// The oracle compares the snapshots of the members' stores byte by byte, and does not rely on the state hash. A
+    /// store that is restored from such a snapshot agrees with the model, and the hash covers every part of it.
+    Replicas = "replicas", "Members at one index have the same store, addresses and settings.",
+    /// Checked if the leader shuts down or is told to transfer its leadership, while no member or link has a fault.
+    Handover = "handover", "A planned change of the leader takes less than an election timeout.",
     Health = "health", "No member stops or panics without a fault that justifies it.",
     /// A message is unchanged after encoding and decoding, and a write keeps the identity of its caller.
     Encoding = "encoding", "A message is the same after encoding and decoding.",

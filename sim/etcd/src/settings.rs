@@ -21,14 +21,14 @@ pub fn limits_of(limits: GatewayLimits) -> Limits {
         refresh_batch_max: limits.refresh_batch_max,
         ended_watches_max: limits.ended_watches_max,
         work_per_turn: limits.work_per_turn,
+        lease_ttl_min: limits.lease_ttl_min,
+        transaction_operations_max: limits.transaction_operations_max,
         // These limits concern a single request or connection, so they do not interact with faults of the cluster.
         progress_interval: default.progress_interval,
         streams_max: default.streams_max,
         learners_max: default.learners_max,
         write_bytes_max: default.write_bytes_max,
-        lease_ttl_min: default.lease_ttl_min,
         token_ttl: default.token_ttl,
-        transaction_operations_max: default.transaction_operations_max,
         message_bytes_max: default.message_bytes_max,
         request_memory_max: default.request_memory_max,
     }

@@ -497,6 +497,22 @@ pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
+/// Sometimes deletes a log file or the snapshot of a member while that member is down.
+pub(super) fn delete_file(rng: &mut Sampler, scenario: &mut Scenario) {
+    if !rng.one_in(12) {
+        return;
+    }
+    let node = Target::Node(NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
+    let at = Time(rng.uniform_nanos(scenario.run.0 / 4, scenario.run.0 * 8 / 10));
+    let restart_after = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
+    let crash = Crash { node, crash_kind: CrashKind::power_loss_if(true), restart_after };
+    let part = *rng.pick(&[BitRotPart::Segment, BitRotPart::Segment, BitRotPart::Snapshot]);
+    let deletion = BitRot { node, part, index: None, corruption: Corruption::Missing };
+    for (at, action) in [(at, crash.into()), (at + Nanos::millis(1), deletion.into())] {
+        scenario.plan.push(Line { condition: Condition::At(at), action });
+    }
+}
+
 /// Corrupts parts of a node's disk. The corruption is found by the scrubber, or by recovery after a crash that follows
 /// soon.
 fn add_bit_rot(rng: &mut Sampler, scenario: &mut Scenario) {

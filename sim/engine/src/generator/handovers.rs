@@ -6,7 +6,7 @@ use crate::scenario::{
     Action, Condition, Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Percent, Scenario,
     Target, Trigger,
     faults::{
-        BitRot, BitRotPart, Blocked, Corruption, Crash, CrashKind, FillDisk, Partition, PartitionGroups, Pause,
+        BitRot, BitRotPart, Blocked, Corruption, Crash, CrashKind, FillDisk, Partition, PartitionGroups, Pause, Stop,
         Transfer,
     },
 };
@@ -25,6 +25,19 @@ pub(super) fn add_handovers(rng: &mut Sampler, scenario: &mut Scenario) {
         0..=2 => hand_over_to_corrupted_member(rng, scenario),
         3 => hand_over_without_quorum(rng, scenario),
         _ => hand_over_from_unreachable(rng, scenario),
+    }
+}
+
+/// Shuts the leader down or transfers its leadership, as the only fault of a scenario. The oracle `handover` bounds the
+/// time that this takes, but only in a healthy cluster.
+pub(super) fn add_planned_handover(rng: &mut Sampler, scenario: &mut Scenario) {
+    let at = rng.uniform_nanos(scenario.run.0 / 2, scenario.run.0 * 3 / 4);
+    let node = Target::Leader;
+    if rng.coin() {
+        plan_at(scenario, at, Stop { node, restart_after: Some(scenario.cluster.options.election_timeout.times(2)) });
+    } else {
+        let to = rng.coin().then(|| *rng.pick(&scenario.cluster.members()));
+        plan_at(scenario, at, Transfer { node, to });
     }
 }
 

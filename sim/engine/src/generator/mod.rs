@@ -31,6 +31,7 @@ mod protocol;
 mod rare;
 mod repairs;
 mod roles;
+mod setups;
 mod single_faults;
 mod slow;
 mod spared_core;
@@ -50,7 +51,7 @@ use cluster::{
 };
 use contested_index::add_contested_index;
 use faults::{
-    add_late_replies, add_log_gap, add_lying_disk, add_random_faults, corrupt_segment, enable_lease,
+    add_late_replies, add_log_gap, add_lying_disk, add_random_faults, corrupt_segment, delete_file, enable_lease,
     exceed_fault_budget, generate_liveness, restore_old_disk_copy, wipe_non_stable_member,
 };
 use handovers::add_handovers;
@@ -82,6 +83,9 @@ const SLOW_BACKOFF: Nanos = Nanos::millis(50);
 pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     let profile = profile.of_seed(seed);
     let mut scenario = scenario_without_roles(registry, profile, seed);
+    if !scenario.is_fleet {
+        operators::vary_arguments(&mut scenario);
+    }
     let roles_rng = &mut Sampler::substream(seed, Substream::Roles);
     let is_ordinary = profile == Profile::Protocol || profile == Profile::Service;
     if (profile == Profile::Sites || is_ordinary && roles_rng.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
@@ -102,6 +106,7 @@ fn scenario_without_roles(registry: &Registry, profile: Profile, seed: u64) -> S
         Profile::Protocol => {
             let mut scenario = protocol::protocol_scenario(registry, &mut rng, seed);
             scenario.cluster.is_varied = is_varied(seed);
+            setups::raise_level_without_old_member(&mut scenario);
             scenario
         }
         Profile::Service if Sampler::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
@@ -175,6 +180,7 @@ fn swarm_or_overload(registry: &Registry, rng: &mut Sampler, seed: u64, needs_lo
         scenario.cluster = scenario.cluster.with_default_settings();
     } else if !is_overloaded && limits_rng.one_in(3) {
         lowered_limits::lower_limits(limits_rng, &mut scenario);
+        setups::repeat_write_of_forgotten_session(&mut scenario);
     }
     let memory_rng = &mut Sampler::substream(seed, Substream::SnapshotMemory);
     if !has_load && !has_default_settings(seed) && memory_rng.one_in(5) {
@@ -299,6 +305,10 @@ fn swarm_scenario(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario
         cluster.client_backoff = SLOW_BACKOFF;
     }
     add_faults(registry, rng, &kinds, &mut scenario);
+    let handover_rng = &mut Sampler::substream(seed, Substream::Handovers);
+    if is_calm && !handover_rng.one_in(4) {
+        handovers::add_planned_handover(handover_rng, &mut scenario);
+    }
     scenario
 }
 
@@ -408,6 +418,7 @@ fn add_data_loss_faults(seed: u64, scenario: &mut Scenario) {
     add_lying_disk(&mut Sampler::substream(seed, Substream::LyingDisk), scenario);
     restore_old_disk_copy(&mut Sampler::substream(seed, Substream::OldDiskCopy), scenario);
     corrupt_segment(&mut Sampler::substream(seed, Substream::CorruptSegment), scenario);
+    delete_file(&mut Sampler::substream(seed, Substream::DeletedFile), scenario);
 }
 
 /// Adds groups of faults that together produce a specific state. Each kind uses a separate random sequence. The rare
@@ -721,6 +732,7 @@ pub(super) mod tests {
         "full n",
         " blocked",
         " misdirected",
+        " missing",
         " unreadable",
         "before any",
         "before leader sends Accept",
@@ -753,6 +765,10 @@ pub(super) mod tests {
         "undo=on",
         "revert=on",
         "backup_keys=on",
+        "backup_requests=",
+        "drop_leases=on",
+        "varied_arguments=on",
+        "gateway_lease_ttl_min=",
         "archive_faults=on",
         "alarms=on",
         "quota_bytes=",

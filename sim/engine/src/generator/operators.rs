@@ -38,6 +38,18 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
     }
 }
 
+/// Usually lets the seed choose the arguments of tools and calls, and the gateway's limits on those arguments.
+pub(super) fn vary_arguments(scenario: &mut Scenario) {
+    let rng = &mut Sampler::substream(scenario.seed, Substream::Arguments);
+    scenario.workload.varies_arguments = !rng.one_in(4);
+    if scenario.workload.varies_arguments && scenario.workload.etcd.clients > 0 && rng.one_in(3) {
+        let limits = &mut scenario.cluster.gateway_limits;
+        // Random transactions, with their nested ones, stay below the lowest of these limits.
+        limits.transaction_operations_max = rng.log_uniform(32, 256) as usize;
+        limits.lease_ttl_min = Nanos::secs(rng.range(1, 2));
+    }
+}
+
 /// A time at which a cluster usually has had its first leader.
 fn time_after_start(rng: &mut Sampler, scenario: &Scenario) -> u64 {
     let run = scenario.run.0;
@@ -86,7 +98,9 @@ fn set_wrong_wall_clocks(rng: &mut Sampler, scenario: &mut Scenario) {
 /// refer to are shifted by the same amount.
 fn start_from_backup(rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.cluster.restored = true;
-    scenario.workload.backup_keys = !rng.one_in(4);
+    scenario.workload.backup_keys = rng.coin();
+    scenario.workload.backup_requests = if rng.one_in(4) { 0 } else { rng.log_uniform(4, 64) as u32 };
+    scenario.cluster.drops_leases = rng.one_in(3);
     for line in &mut scenario.plan {
         if let Condition::Event(Trigger { index: Some(index), .. }) = &mut line.condition {
             *index += RESTORE_GAP;

@@ -86,6 +86,14 @@ pub(crate) enum Substream {
     Lifecycle,
     /// Whether members have roles, and how those change.
     Roles = 104,
+    /// Whether the arguments of tools and calls vary, and the limits on them.
+    Arguments = 120,
+    /// The steps of the upgrade of a service under test.
+    UpgradeSteps,
+    /// Whether a file of a member is deleted.
+    DeletedFile,
+    /// Whether the scenario gets one of the setups of `setups.rs`.
+    Setups,
     /// Whether members have too little memory for a second copy of their state.
     SnapshotMemory = 140,
 }

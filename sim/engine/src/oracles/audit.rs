@@ -4,29 +4,21 @@
 //! view resets many counters, so members are audited during the run too, and not only at its end. The other checks
 //! compare a member with the ghost at that member's own index and epoch, so they do not depend on the member's lag.
 
-use super::{Event, Kind, availability::has_lost_state, model_check::ModelCheck, view::Member};
+use super::{Event, Kind, model_check::ModelCheck, view::Member};
 use crate::{
     oracle::{Oracle, Violation},
     oracles::ghost::Ghost,
     system_under_test::AnyService,
 };
 use iosdb_core::{
-    DataDirectoryId, Epoch, Index, Input, Membership, Node, NodeId, Options, Output, Reservation, Time,
+    Input, Node, Options, Output, Time,
     audit::{self, AuditResult, Inconsistency},
     backup::Origin,
     message::{DurableSnapshot, Report},
     service::{Costs, Watchable},
 };
-use std::collections::BTreeMap;
 
-/// The first report of each replicated value that the state hash does not cover.
-#[derive(Default)]
-pub struct Audit {
-    /// The feature level and the reservations, by commit index.
-    settings: BTreeMap<Index, (u32, BTreeMap<NodeId, Reservation>)>,
-    /// The data directories of the voters, by epoch.
-    disks: BTreeMap<Epoch, Vec<DataDirectoryId>>,
-}
+pub struct Audit;
 
 impl Audit {
     #[inline(always)]
@@ -41,13 +33,6 @@ impl Audit {
                     .and_then(|()| audit_report(node, event.ghost, event.model(), &config.options))
                     .and_then(|()| audit_offered_snapshot(node, event.model()))
                     .and_then(|()| event.model().check_state(event, id, node.applied()).map_err(Inconsistency))
-                    .and_then(|()| {
-                        if has_lost_state(&node.status()) {
-                            Ok(())
-                        } else {
-                            self.check_membership_agrees(node.membership())
-                        }
-                    })
                     .or_else(|problem| event.violation(Oracle::Audit, format!("{id}: {problem}")))
             }
             Kind::AllClientsDisconnected { id, local_time, inputs, gateway } => {
@@ -57,21 +42,6 @@ impl Audit {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Checks that a member's membership report agrees with the first report for the same commit index or epoch.
-    fn check_membership_agrees(&mut self, membership: Membership) -> AuditResult {
-        let Membership { commit_index, in_force, level, voters, reservations, .. } = membership;
-        let settings = (level, reservations);
-        let first = self.settings.entry(commit_index).or_insert_with(|| settings.clone());
-        audit::compare("level and reservations", &settings, &*first)?;
-        // Before the bootstrap, a member does not know the data directories of the voters.
-        let directory_ids: Vec<_> = voters.values().map(|entry| entry.nonce).collect();
-        if directory_ids.is_empty() {
-            return Ok(());
-        }
-        let first = self.disks.entry(in_force.epoch).or_insert_with(|| directory_ids.clone());
-        audit::compare("disks of the voters", &directory_ids, &*first)
     }
 }
 
@@ -141,23 +111,4 @@ fn audit_offered_snapshot(node: &Node<AnyService>, model_check: &ModelCheck) -> 
         return Ok(());
     }
     audit::compare("announced revision of the snapshot", revision, model_check.revision_at(meta.index))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::oracles::fixture::Fixture;
-    use iosdb_core::MembershipEntry;
-
-    #[test]
-    fn members_agree_on_the_feature_level_and_on_the_voting_data_directories() {
-        let membership = |level, nonce| {
-            let entry = MembershipEntry { nonce, addresses: Default::default(), silent: None, commit_index: None };
-            Membership { level, voters: [(NodeId(0), entry)].into(), ..Fixture::new("").nodes[0].membership() }
-        };
-        let mut audit = Audit::default();
-        for (level, nonce, agrees) in [(1, 1, true), (1, 1, true), (2, 1, false), (1, 2, false)] {
-            assert_eq!(audit.check_membership_agrees(membership(level, DataDirectoryId(nonce))).is_ok(), agrees);
-        }
-    }
 }

@@ -15,13 +15,13 @@ use crate::{
     oracles::ghost::Ghost,
     outcome::Counters,
     scenario::{Action, Scenario, faults::Writes},
+    store_model::StoreModel,
 };
-use bytes::Bytes;
 use iosdb_core::{
     Capacity, Change, ConnectionId, Fault, Index, Input, Nanos, NodeConfig, NodeEvent, NodeId, NodeSet, OpenError,
     Output, Time,
     client::{self, ClientInput, ClientOutput},
-    journal::Recovered,
+    journal::{Fact, Recovered},
     message::{ClientRequest, ClientResponse, PeerMessage, Quarantine},
 };
 use iosdb_store::recipes::EndReason;
@@ -64,8 +64,8 @@ pub struct Tally {
 #[rustfmt::skip]
 pub enum Kind<'a> {
     // ---- The run.
-    /// The cluster starts from a backup in which `requests` have taken effect. Its log continues after `index`.
-    Restored { index: Index, requests: &'a [Bytes] },
+    /// The cluster starts from a backup of a cluster with the state `model`. Its log continues after `index`.
+    Restored { index: Index, model: &'a StoreModel },
     /// A periodic check, a few times per election timeout. `has_backlog` is true if data from a bulk load may still be
     /// queued.
     Sample { has_backlog: bool },
@@ -118,6 +118,8 @@ pub enum Kind<'a> {
     AllClientsDisconnected { id: NodeId, local_time: Time, inputs: &'a [Input], gateway: &'a [(&'static str, usize)] },
     DiskCorrupted(NodeId),
     DiskSubmitted { id: NodeId, latency: Nanos },
+    /// A disk operation has made these facts durable.
+    Durable { id: NodeId, facts: &'a [Fact] },
     /// A disk of limited throughput reads or writes a part of a snapshot.
     SnapshotOnDisk { id: NodeId, bytes: u64 },
 

@@ -68,7 +68,9 @@ impl Fixture {
     /// Starts the model from a backup.
     pub fn restore(&mut self, index: Index, requests: &[Bytes]) {
         let mut model = ModelCheck::new(&self.scenario, true);
-        model.observe(&self.event(Kind::Restored { index, requests })).unwrap();
+        let mut backup = model.model.clone();
+        requests.iter().for_each(|request| _ = backup.write(index, 0, request));
+        model.observe(&self.event(Kind::Restored { index, model: &backup })).unwrap();
         self.model = model;
     }
 

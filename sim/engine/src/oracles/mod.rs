@@ -18,8 +18,10 @@ mod client_check;
 mod clones;
 mod divergence;
 mod event;
+mod feature_levels;
 pub mod fixture;
 pub mod ghost;
+mod handover;
 pub mod health;
 mod history_check;
 mod leader_contact;
@@ -29,10 +31,12 @@ pub mod message_budget;
 pub mod model_check;
 mod overload;
 pub mod repairs;
+mod replicas;
 mod requested_changes;
 mod permissions;
 mod roles;
 mod scrub;
+mod seals;
 mod survival;
 pub mod view;
 pub mod waiters;
@@ -84,8 +88,11 @@ pub struct Oracles {
     pub overload: overload::Overload,
     pub survival: survival::Survival,
     scrubbers: scrub::Scrubbers,
-    audit: audit::Audit,
+    seals: seals::Seals,
+    handover: handover::Handover,
+    replicas: replicas::Replicas,
     pub changes: requested_changes::RequestedChanges,
+    feature_levels: feature_levels::FeatureLevels,
     pub repairs: repairs::Repairs,
     message_budget: message_budget::MessageBudget,
     leaks: leaks::Leaks,
@@ -117,8 +124,11 @@ impl Oracles {
             overload: overload::Overload::new(scenario),
             survival: survival::Survival::new(scenario),
             scrubbers: scrub::Scrubbers::new(scenario),
-            audit: Default::default(),
+            seals: seals::Seals::new(scenario),
+            handover: Default::default(),
+            replicas: Default::default(),
             changes: Default::default(),
+            feature_levels: Default::default(),
             repairs: Default::default(),
             message_budget: Default::default(),
             leaks: Default::default(),
@@ -159,6 +169,7 @@ impl Oracles {
             Sent { from, to, message, bytes }
             Routed { from, to, message, arrives_at, is_link_full }
             Received { to, message, bytes }
+            Durable { id, facts }
             ClientStepBegins { client, input }
             ClientStepped { client, outputs }
         }
@@ -199,8 +210,12 @@ impl Oracles {
         record(self.survival.observe(&event));
         record(health::Health.observe(&event));
         record(self.scrubbers.observe(&event));
-        record(self.audit.observe(&event));
+        record(self.seals.observe(&event));
+        record(self.handover.observe(&event));
+        record(audit::Audit.observe(&event));
+        record(self.replicas.observe(&event));
         record(self.changes.observe(&event));
+        record(self.feature_levels.observe(&event));
         record(self.repairs.observe(&event));
         record(self.message_budget.observe(&event));
         record(self.leaks.observe(&event));

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeEvent, NodeId, Output, Revision, Sequence,
     SessionId, Time, UnixTime,
-    backup::{Origin, RevisionClock},
+    backup::{Origin, RestoredLeases, RevisionClock},
     message::{Body, ClientResponse, Rejection, RequestKey},
     permissions::Action,
 };
@@ -112,9 +112,10 @@ impl ModelCheck {
         }
     }
 
-    /// Starts the model from a backup in which `requests` have taken effect. The restored log continues after `index`.
-    fn begin_from_backup(&mut self, index: Index, requests: &[Bytes]) {
-        requests.iter().for_each(|request| _ = self.model.write(index, 0, request));
+    /// Starts the model from a backup of `source`. The restored log continues after `index`.
+    fn begin_from_backup(&mut self, index: Index, source: &StoreModel, leases: RestoredLeases) {
+        self.model = source.clone();
+        self.model.prepare_restore(leases);
         self.states.push((index, self.model.state().clone()));
     }
 
@@ -142,7 +143,9 @@ impl ModelCheck {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
-            Kind::Restored { index, requests } => self.begin_from_backup(index, requests),
+            Kind::Restored { index, model } => {
+                self.begin_from_backup(index, model, event.scenario.cluster.restored_leases())
+            }
             Kind::CapacityAnnounced { id, capacity } => self.announced_capacities.push((id, *capacity)),
             Kind::StepBegins { id, input, .. } => self.step_start = self.begin_model_step(event, id, input),
             Kind::Stepped { id, outputs, .. } => self.end_model_step(event, id, outputs)?,

@@ -1,4 +1,5 @@
-//! The oracle `scrub`: a running member finds the corruption on its disk, and reports none on an intact disk.
+//! The oracle `scrub`: a running member completes its passes in time, finds the corruption on its disk, and reports
+//! none on an intact disk.
 
 use super::{Event, Kind, Verdict};
 use crate::{
@@ -10,6 +11,13 @@ use iosdb_core::{
     audit::{self, AuditResult, Inconsistency},
     journal::Journal,
 };
+
+/// With the default `scrub_pause` of 100 ms, `docs/reference/faults.md` promises a pass of up to a minute, which begins
+/// 5 s after the last one.
+const PAUSES_PER_PASS_MAX: u64 = 650;
+/// The scrubber slows down on a slow disk: each of up to 100 reads may be followed by a pause of 20 times its duration.
+const DISK_LATENCIES_PER_PASS_MAX: u64 = 100 * 20;
+const SKEW_MAX_PPM: i32 = 5000;
 
 pub struct Scrubbers(Vec<Scrubber>);
 
@@ -65,10 +73,14 @@ impl Scrubbers {
         let scrubber = &mut self.0[usize::from(id.0)];
         let Some(node) = event.cluster.node(id) else { return Ok(()) };
         let status = node.scrub_status();
-        if status.age.is_none() {
-            return Ok(());
-        }
+        let Some(age) = status.age else { return Ok(()) };
         event.count_check(Oracle::Scrub);
+        let age_max = config.options.scrub_pause.times(PAUSES_PER_PASS_MAX)
+            + event.scenario.disk.latency.1.times(DISK_LATENCIES_PER_PASS_MAX);
+        let is_undisturbed = event.availability().undisturbed_since(id) + age_max < event.now;
+        if age > age_max && is_undisturbed && event.scenario.has_steady_clocks(SKEW_MAX_PPM) {
+            return event.violation(Oracle::Scrub, format!("{id} has not completed a pass of its scrubber for {age}"));
+        }
         let is_due = |passes: &mut u64| status.passes >= *passes && status.unrepaired.is_none();
         let result = if !was_ever_corrupted {
             audit::compare("damaged files on an intact disk", status.corrupt_files, 0)

@@ -2,7 +2,8 @@
 
 use super::{Cluster, GatewayLimits, NODES_MAX, Reach, Retention};
 use iosdb_core::{
-    ConfigurationSpec, ConfiguredRole, JournalOptions, Nanos, Options, Participant, client::ClientOptions,
+    ConfigurationSpec, ConfiguredRole, JournalOptions, Nanos, Options, Participant, backup::RestoredLeases,
+    client::ClientOptions,
 };
 use iosdb_store::WorkLimits;
 
@@ -25,6 +26,7 @@ impl Default for Cluster {
             quota_bytes: u64::MAX,
             spares: 0,
             restored: false,
+            drops_leases: false,
             upgrades: false,
             wall_clocks: true,
             capacities: true,
@@ -74,6 +76,11 @@ impl Cluster {
             client_retry: Nanos::millis(300),
             ..default
         }
+    }
+
+    /// What the restore of a `restored` cluster does with leases.
+    pub fn restored_leases(&self) -> RestoredLeases {
+        if self.drops_leases { RestoredLeases::Drop } else { RestoredLeases::Keep }
     }
 
     /// The same machines and clients, with the default for every setting of members, except for the size of segments.

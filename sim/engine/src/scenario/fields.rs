@@ -252,6 +252,7 @@ record! { Cluster {
     "quota_bytes" => quota_bytes;
     "spares" => spares, "How many of the machines begin outside the cluster.";
     "restored" => restored;
+    "drop_leases" => drops_leases;
     "upgrades" => upgrades;
     "wall_clocks" => wall_clocks;
     "capacities" => capacities;
@@ -339,6 +340,8 @@ record! { Cluster {
     "idle_snapshot" => options.durations.idle_snapshot;
     "gateway_stall_timeout" => gateway_limits.stall_timeout;
     "gateway_wait_timeout" => gateway_limits.wait_timeout;
+    "gateway_transaction_operations_max" => gateway_limits.transaction_operations_max;
+    "gateway_lease_ttl_min" => gateway_limits.lease_ttl_min;
     "retention_time" => retention.time;
     "retention_small_bytes" => retention.small_bytes;
     "retention_store_bytes" => retention.store_bytes;
@@ -407,6 +410,8 @@ record! { Workload {
     "archive" => archive;
     "archive_faults" => archive_faults;
     "backup_keys" => backup_keys;
+    "backup_requests" => backup_requests;
+    "varied_arguments" => varies_arguments;
     "alarms" => alarms;
     "users" => users;
     "shared_keys" => shared_keys;

@@ -26,6 +26,8 @@ pub struct GatewayLimits {
     pub refresh_batch_max: usize,
     pub ended_watches_max: usize,
     pub work_per_turn: usize,
+    pub transaction_operations_max: usize,
+    pub lease_ttl_min: Nanos,
 }
 
 impl Default for GatewayLimits {
@@ -45,6 +47,8 @@ impl Default for GatewayLimits {
             refresh_batch_max: 10_000,
             ended_watches_max: 1024,
             work_per_turn: 2 << 20,
+            transaction_operations_max: 128,
+            lease_ttl_min: Nanos::secs(1),
         }
     }
 }

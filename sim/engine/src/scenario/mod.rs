@@ -188,6 +188,8 @@ pub struct Cluster {
     pub quota_bytes: u64,
     /// Whether the cluster is restored from a backup.
     pub restored: bool,
+    /// Whether that restore leaves out the leases and their keys, as `ios restore --drop-leases` does.
+    pub drops_leases: bool,
     /// Whether the run includes a rolling upgrade: at each start, a member runs either the next release, which
     /// supports [`iosdb_core::SYNTHETIC_FEATURE_LEVEL`], or this one if its data directory allows that.
     pub upgrades: bool,

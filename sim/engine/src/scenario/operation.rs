@@ -232,6 +232,12 @@ pub struct Workload {
     pub archive_faults: bool,
     /// Whether the backup of a restored cluster has keys and leases, and comes from a cluster with an archive.
     pub backup_keys: bool,
+    /// The number of random requests that the cluster had executed before that backup was taken.
+    pub backup_requests: u32,
+    /// Whether the seed also chooses arguments that are otherwise fixed: the keys of an undo, the intervals of an
+    /// archive, the addresses in a configuration change, the TTLs, timeouts and client versions of etcd calls, and
+    /// whether bit rot in a snapshot hits its header.
+    pub varies_arguments: bool,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
     /// Whether the first client turns authentication on, and changes the permissions of the others. If the cluster is
@@ -336,6 +342,8 @@ impl Default for Workload {
             archive: Nanos::ZERO,
             archive_faults: false,
             backup_keys: false,
+            backup_requests: 0,
+            varies_arguments: false,
             alarms: false,
             users: false,
             shared_keys: false,

@@ -1,8 +1,9 @@
 //! Models restored clusters, and checks that a store from a backup or an archive has preserved the model's state.
 
-use super::{Entries, Entry, State, StoreModel};
+use super::{Entries, Entry, Lease, State, StoreModel};
 use iosdb_core::{
     Caller, Index, LeaseId, Revision, Time,
+    backup::RestoredLeases,
     permissions::Action,
     service::{ApplyContext, Permissions, Service, Watchable},
 };
@@ -20,7 +21,21 @@ fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
 }
 
 impl StoreModel {
-    /// Starts a restored cluster. Revisions and lease ids continue at `first`, and every lease gets a new id.
+    /// Removes what a restore leaves out: the alarms, and the expired or dropped leases with their keys.
+    pub fn prepare_restore(&mut self, leases: RestoredLeases) {
+        let State { log_time, entries, leases: kept_leases, alarms, .. } = &mut self.state;
+        alarms.clear();
+        kept_leases.retain(|_, lease| leases == RestoredLeases::Keep && lease.end > *log_time);
+        let is_kept = |lease| lease == LeaseId::NONE || kept_leases.contains_key(&lease);
+        for entry in Rc::make_mut(&mut entries.0).extract_if(.., |entry| !is_kept(entry.metadata.lease)) {
+            // The key disappears without a change of its own, so its last change now counts as its deletion.
+            let last_change = self.changes.iter_mut().rfind(|change| change.after.key == entry.key);
+            last_change.expect("a change has written the key").deleted = true;
+        }
+    }
+
+    /// Starts a restored cluster. Revisions and lease ids continue at `first`. Every lease gets a new id, and its time
+    /// starts again.
     pub fn start_restored(&mut self, first: u64) {
         let state = &mut self.state;
         let new_ids: BTreeMap<_, _> = state.leases.keys().copied().zip((first..).map(LeaseId)).collect();
@@ -30,7 +45,8 @@ impl StoreModel {
         };
         Rc::make_mut(&mut state.entries.0).iter_mut().for_each(renumber);
         self.changes.iter_mut().for_each(|change| renumber(&mut change.after));
-        state.leases = state.leases.iter().map(|(id, lease)| (new_ids[id], *lease)).collect();
+        let restart = |lease: &Lease| Lease { end: state.log_time + lease.ttl, ..*lease };
+        state.leases = state.leases.iter().map(|(id, lease)| (new_ids[id], restart(lease))).collect();
         state.revision = Revision(first);
         state.oldest = Revision(first);
         state.next_lease_id = Some(first + new_ids.len() as u64);
@@ -80,10 +96,15 @@ impl StoreModel {
 }
 
 impl State {
+    /// The lease with the highest id.
+    pub fn newest_lease(&self) -> Option<LeaseId> {
+        self.leases.keys().next_back().copied()
+    }
+
     fn has_same_leases(&self, store: &Store) -> bool {
-        // An expired lease that has not been removed yet reports no TTL, so only live leases are compared.
+        // An expired lease that has not been removed yet is not listed, so only live leases are compared.
         let mut live = self.leases.iter().filter(|(_, lease)| lease.end > self.log_time);
-        store.leases().eq(self.leases.keys().copied())
+        store.leases().eq(live.clone().map(|(id, _)| *id))
             && live.all(|(&lease, expected)| {
                 let reply = query(store, Operation::ShowLease { lease, keys: false });
                 let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { return false };

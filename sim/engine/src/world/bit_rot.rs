@@ -41,19 +41,7 @@ impl World {
                 BitRotTarget::Segment(file) => {
                     (None, file, (0, self.processes[usize::from(id.0)].disk.durable_length(file)))
                 }
-                BitRotTarget::Snapshot(file) => {
-                    let length = self.processes[usize::from(id.0)]
-                        .disk
-                        .durable_length(file)
-                        .saturating_sub(SNAPSHOT_HEADER_BYTES);
-                    let position =
-                        self.choose.between(0, length.saturating_sub(1), Stream::BitRot, &[u64::from(id.0), length]);
-                    (
-                        None,
-                        file,
-                        (SNAPSHOT_HEADER_BYTES + position, SNAPSHOT_BIT_ROT_BYTES.min(length - position.min(length))),
-                    )
-                }
+                BitRotTarget::Snapshot(file) => (None, file, self.choose_snapshot_extent(id, file)),
             };
         let (offset, length) =
             if corruption == Corruption::Unreadable { align_to_sectors(offset, length) } else { (offset, length) };
@@ -86,6 +74,17 @@ impl World {
         true
     }
 
+    /// Chooses the offset and the length of the bytes to corrupt in a snapshot.
+    fn choose_snapshot_extent(&self, id: NodeId, file: FileId) -> (u64, u64) {
+        let length = self.processes[usize::from(id.0)].disk.durable_length(file).saturating_sub(SNAPSHOT_HEADER_BYTES);
+        let hits_header = self.choose.chance(250_000, Stream::BitRot, &[u64::from(id.0), length, 1]);
+        if hits_header && self.scenario.workload.varies_arguments {
+            return (0, SNAPSHOT_BIT_ROT_BYTES);
+        }
+        let position = self.choose.between(0, length.saturating_sub(1), Stream::BitRot, &[u64::from(id.0), length]);
+        (SNAPSHOT_HEADER_BYTES + position, SNAPSHOT_BIT_ROT_BYTES.min(length - position.min(length)))
+    }
+
     /// Makes all bytes of a node's disk readable, if the fault budget allows. Returns whether any were unreadable.
     pub(super) fn make_readable(&mut self, id: NodeId) -> bool {
         if !self.budget.may_make_readable(id) || !self.processes[usize::from(id.0)].disk.make_readable() {
@@ -114,6 +113,7 @@ impl World {
     ) -> bool {
         let choose = self.choose;
         let (offset, length) = extent;
+        let is_down = !self.processes[usize::from(id.0)].is_running();
         let disk = &mut self.processes[usize::from(id.0)].disk;
         let mut bytes = disk.read_durable(file, offset, length as usize);
         let random_bits = |position: u64| choose.u64(Stream::BitRot, &[u64::from(id.0), offset, length, position]);
@@ -145,6 +145,7 @@ impl World {
                 bytes[..source_bytes.len()].copy_from_slice(&source_bytes);
             }
             Corruption::Unreadable => return disk.make_unreadable(file, offset, length),
+            Corruption::Missing => return is_down && disk.delete(file),
         }
         disk.corrupt(file, offset, &bytes)
     }
@@ -170,6 +171,7 @@ impl World {
         if self.is_traced() {
             self.trace_durable(id, &facts);
         }
+        self.emit(Kind::Durable { id, facts: &facts });
         let is_record =
             |fact: &Fact| matches!(fact, Fact::Accepted { .. } | Fact::Committed { .. } | Fact::CommitIndex { .. });
         let has_records = facts.iter().any(is_record);

@@ -1,36 +1,13 @@
 //! Formats the members' disks, empty or with the state of a backup.
 
-use super::{World, logins::AUTH_SETUP_REQUESTS};
-use crate::{
-    choice::Stream, coverage::CoveragePoint, oracles::Kind, outcome::Counter, store_model::random_key,
-    system_under_test::AnyService,
-};
-use bytes::Bytes;
+use super::{World, backup_source::BackupSource};
+use crate::{choice::Stream, coverage::CoveragePoint, oracles::Kind, outcome::Counter, system_under_test::AnyService};
 use iosdb_core::{
-    CallerRef, Configuration, DataDirectoryId, DiskAction, Index, LeaseId, Nanos, NodeId, Revision, Time,
-    backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
+    Configuration, DataDirectoryId, DiskAction, Index, NodeId,
+    backup::{Origin, RESTORE_GAP, Restoration},
     journal,
-    service::{ApplyContext, Costs, Machine, Service},
+    service::{Costs, Machine},
 };
-use iosdb_store::{Operation, archive::BackupRequest, encode_list};
-
-/// The requests that fill the initial backup. They give several versions to the keys that random requests use, and
-/// attach some keys to leases that are short enough to expire during most runs.
-fn requests_before_backup() -> Vec<Bytes> {
-    const PUTS: u64 = 8;
-    let follow = Operation::Backup(BackupRequest::Follow);
-    let grants = [(1, 900), (2, 300)].map(|(id, ttl)| Operation::Grant { lease: LeaseId(id), ttl: Nanos::millis(ttl) });
-    let puts = (0..PUTS).map(|number| Operation::put_with_lease(random_key(number), b"1", LeaseId(number % 3)));
-    // Compact, because a backup contains no history.
-    let compact = Operation::Compact { revision: Revision(1 + PUTS) };
-    [follow]
-        .into_iter()
-        .chain(grants)
-        .chain(puts)
-        .chain([compact])
-        .map(|operation| encode_list(&[operation]).into())
-        .collect()
-}
 
 impl World {
     /// Formats the disk of every member of `configuration`, and sets the clock skew of every machine. The disks of
@@ -58,20 +35,17 @@ impl World {
     /// Creates the backup that the cluster starts from, with users if the run has any, and perhaps with keys.
     /// Tells the ghost at which log index the restored cluster continues.
     fn initial_backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
-        let mut service = self.empty_service();
-        let workload = &self.scenario.workload;
-        let mut setup = if workload.backup_keys && self.system_under_test.is_none() {
-            requests_before_backup()
-        } else {
-            Vec::new()
-        };
-        setup.extend(AUTH_SETUP_REQUESTS.iter().filter(|_| workload.users).map(|request| request.to_bytes()));
-        let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
-        setup.iter().for_each(|request| service.apply(&context, request, &mut Vec::new()));
-        let state = self.initial_state_with(service, configuration);
-        let restored = state.clone().prepare_restore(RestoredLeases::Keep);
-        if !setup.is_empty() {
-            self.emit(Kind::Restored { index: restored.applied(), requests: &setup });
+        let mut source = BackupSource::new(&self.scenario, self.empty_service());
+        source.fill(&self.scenario.workload, self.choose);
+        let is_empty = source.is_empty();
+        let BackupSource { mut service, model, .. } = source;
+        let empty = self.initial_state(configuration);
+        let mut state = empty.blank(Index::ZERO, model.state().log_time, empty.timestamp_filter());
+        service.configure(configuration);
+        *state.service_mut() = service;
+        let restored = state.clone().prepare_restore(self.scenario.cluster.restored_leases());
+        if !is_empty {
+            self.emit(Kind::Restored { index: restored.applied(), model: &model });
         }
         self.ghost().begin_from_backup(restored.applied(), restored.log_time(), restored.state_hash());
         state
@@ -100,10 +74,7 @@ impl World {
 
     /// The state of a new cluster.
     pub fn initial_state(&self, configuration: &Configuration) -> Machine<AnyService> {
-        self.initial_state_with(self.empty_service(), configuration)
-    }
-
-    fn initial_state_with(&self, mut service: AnyService, configuration: &Configuration) -> Machine<AnyService> {
+        let mut service = self.empty_service();
         service.configure(configuration);
         Machine::new(service, configuration.session_ttl()).with_limits(self.scenario.cluster.options.limits)
     }
@@ -117,8 +88,8 @@ impl World {
         let random_u64 = |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half]);
         match state {
             Some(state) => {
-                let restoration =
-                    Restoration::new(id, configuration, state.clone(), RestoredLeases::Keep, random_u64(1));
+                let leases = self.scenario.cluster.restored_leases();
+                let restoration = Restoration::new(id, configuration, state.clone(), leases, random_u64(1));
                 restoration.expect("the counters of a new state cannot overflow").collect()
             }
             None => {

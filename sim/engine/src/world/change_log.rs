@@ -65,9 +65,12 @@ impl World {
             None if self.scenario.cluster.restored => return,
             Some(first) if self.change_log.next <= first => {
                 self.change_log.next = first.next();
-                for change in self.oracles.model.model.changes_in(Revision(0), first).to_vec() {
+                let mut exists = BTreeMap::new();
+                let changes = self.oracles.model.model.changes_in(Revision(0), first).to_vec();
+                for change in &changes {
                     self.emit(Kind::StoreChanged(&change.event()));
-                    self.change_log.omitted_revisions.add_key(0, change.before.is_some(), !change.deleted);
+                    let existed = exists.insert(&change.after.key, !change.deleted).unwrap_or(false);
+                    self.change_log.omitted_revisions.add_key(0, existed, !change.deleted);
                 }
             }
             _ => {}

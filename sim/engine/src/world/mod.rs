@@ -45,6 +45,7 @@
 //! only if a trace is requested.
 
 mod audit;
+mod backup_source;
 mod bit_flips;
 mod bit_rot;
 mod bulk_queue;

@@ -8,7 +8,7 @@ use super::{
     leases::LeaseHolder,
     watches::{WATCH, token_rejection},
 };
-use crate::oracles::{Context, EtcdEvent, Failure, Query, Reason, Reply, decode};
+use crate::oracles::{CallOptions, Context, EtcdEvent, Failure, Query, Reason, Reply, decode};
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
 use iosdb_core::{Index, Nanos, Time};
@@ -28,6 +28,8 @@ use std::{cell::Cell, fmt::Debug, mem, rc::Rc, task::Poll};
 
 /// The HTTP/2 flow control window of every connection, and the default window of a stream.
 const WINDOW_BYTES: u32 = 1 << 20;
+
+const GO_CLIENT_VERSIONS: [&str; 4] = ["3.4", "3.5", "3.6", "3.7"];
 
 /// How a call is made.
 pub(super) struct Method {
@@ -217,7 +219,12 @@ impl Driver<'_> {
         let token = self.etcd_client(client).token.clone().filter(|_| method.headers.is_empty());
         headers.extend(method.headers);
         headers.extend(token.as_ref().map(|(token, _)| ("authorization", &token[..])));
-        let (connection, transport) = self.send_requests(client, &method, headers, &requests);
+        let timeout = match method.timeout {
+            Timeout::ClientDeadline => Some(self.world.scenario.cluster.client_deadline),
+            Timeout::After(duration) => Some(duration),
+            Timeout::Never => None,
+        };
+        let (connection, transport, options) = self.send_requests(client, (&method, timeout), headers, &requests);
         let is_json = matches!(transport, Transport::Json { .. });
         let context = Context {
             client,
@@ -226,6 +233,7 @@ impl Driver<'_> {
             is_tenant: self.world.is_tenant(client),
             node: self.state().connections[connection].node,
             path: method.path,
+            options,
             began_at: now,
             executed_revision_at_start: executed_revision(self.world),
             executed_index_at_start: self.world.oracles.model.last_index(),
@@ -243,25 +251,21 @@ impl Driver<'_> {
             let needs_quorum = method.position.is_some_and(|position| !self.world.history.operations()[position].stale);
             self.world.trace(TraceEvent::OperationBegan { client, number, request, origin, needs_quorum });
         }
-        let deadline = match method.timeout {
-            Timeout::ClientDeadline => Some(now + self.world.scenario.cluster.client_deadline),
-            Timeout::After(duration) => Some(now + duration),
-            Timeout::Never => None,
-        };
+        let deadline = timeout.map(|timeout| now + timeout);
         self.etcd_client(client).calls.push(Call { context, method, transport, deadline, on_reply });
         self.wake_etcd_client(client);
         context
     }
 
     /// Sends the requests in one of the encodings that the scenario allows. Returns the index of the connection that
-    /// carries them, and the transport of the call.
+    /// carries them, the transport of the call, and the options in its headers.
     fn send_requests(
         &mut self,
         client: u8,
-        method: &Method,
+        (method, timeout): (&Method, Option<Nanos>),
         mut headers: Vec<(&'static str, &str)>,
         requests: &[Vec<u8>],
-    ) -> (usize, Transport) {
+    ) -> (usize, Transport, CallOptions) {
         let workload = self.world.scenario.workload.etcd;
         let number = self.etcd_client(client).call_count;
         let random_bits = self.world.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
@@ -273,12 +277,22 @@ impl Driver<'_> {
             let split_at = if variant == 0 { 0 } else { (random_bits >> 40) as usize % request.len() };
             self.send_to_member(connection, request.split_to(split_at));
             self.send_to_member(connection, request);
-            return (connection, Transport::Json { connection });
+            return (connection, Transport::Json { connection }, CallOptions::default());
         }
         let is_compressed = variant == 1;
-        headers.extend(random_bits.is_multiple_of(4).then_some(("hasleader", "true")));
-        let is_go_client = (random_bits >> 16).is_multiple_of(2);
-        headers.extend(is_go_client.then_some(("client-api-version", "3.5")));
+        let varies_arguments = self.world.scenario.workload.varies_arguments;
+        let options = CallOptions {
+            requires_leader: random_bits.is_multiple_of(4),
+            is_go_client: (random_bits >> 16).is_multiple_of(2),
+            timeout: timeout.filter(|_| varies_arguments && (random_bits >> 20).is_multiple_of(2)),
+        };
+        let version = if varies_arguments { GO_CLIENT_VERSIONS[(random_bits >> 24) as usize % 4] } else { "3.5" };
+        let timeout_text = options.timeout.map(|timeout| format!("{}m", timeout.0.div_ceil(Nanos::millis(1).0)));
+        // The new list has a shorter lifetime, so that it can borrow `timeout_text`.
+        let mut headers = headers;
+        headers.extend(timeout_text.as_deref().map(|text| ("grpc-timeout", text)));
+        headers.extend(options.requires_leader.then_some(("hasleader", "true")));
+        headers.extend(options.is_go_client.then_some(("client-api-version", version)));
         headers.extend(is_compressed.then_some(("grpc-encoding", "gzip")));
         let (connection, mut stream) = self.open_grpc_call(client, method.path, &headers);
         for request in requests {
@@ -291,7 +305,7 @@ impl Driver<'_> {
         if method.path != WATCH {
             stream.close();
         }
-        (connection, Transport::Grpc(stream))
+        (connection, Transport::Grpc(stream), options)
     }
 
     fn open_grpc_call(&mut self, client: u8, path: &str, headers: &[(&'static str, &str)]) -> (usize, ClientCall) {

@@ -5,7 +5,7 @@ use crate::oracles::{Query, console::Undo};
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, UnixTime};
 use iosdb_gateway::messages::iospb as pb;
-use iosdb_sim::Random;
+use iosdb_sim::{Random, internals::store_model::KeyGroup};
 use iosdb_store::{
     ChangeQuery, Keys, Measure, Operation, SizeQuery, encode_list,
     locks::{LeaseCursor, LeaseQuery},
@@ -107,20 +107,31 @@ impl Driver<'_> {
         let dry_run = rng.one_in(3);
         let with_leases = rng.one_in(2);
         let workload = &self.world.scenario.workload;
-        let prefix = if workload.shared_keys && workload.random_clients > 0 { "~" } else { "etcd/k" };
-        let key = Bytes::from(prefix);
+        let (mut key, group): (&[u8], _) = match workload.shared_keys && workload.random_clients > 0 {
+            true => (b"~", KeyGroup::RANDOM),
+            false => (b"etcd/k", KeyGroup::ETCD),
+        };
         let cursor = Bytes::new();
         let is_revert = first > 1 && rng.one_in(2);
         let last = if last_revision == 0 && !is_revert { first } else { last_revision };
-        let query = Query::Undo(Undo { prefix, first, last, is_dry_run: dry_run });
+        let mut prefix = true;
+        let mut deleted = false;
+        if workload.varies_arguments {
+            if rng.one_in(2) {
+                key = *rng.pick(group.keys);
+                prefix = is_revert || rng.one_in(2);
+            }
+            deleted = !is_revert && rng.one_in(4);
+        }
+        let undo = Undo { key, is_prefix: prefix, is_deletions_only: deleted, first, last, is_dry_run: dry_run };
+        let query = Query::Undo(undo);
+        let key = Bytes::from(key);
         if is_revert {
             let to_revision = first - 1;
             let request = pb::RevertRequest { prefix: key, to_revision, last_revision, with_leases, dry_run, cursor };
             self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Revert"), &[request], query);
         } else {
             let revision = first;
-            let prefix = true;
-            let deleted = false;
             let request =
                 pb::UndoRequest { revision, last_revision, key, prefix, deleted, with_leases, dry_run, cursor };
             self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Undo"), &[request], query);

@@ -56,7 +56,8 @@ impl Driver<'_> {
             let seed = self.world.choose.u64(Stream::Etcd, &[u64::from(id.0), u64::from(incarnation)]);
             // Only a run with quiet periods is long enough for the default interval of progress notifications.
             if !self.world.scenario.workload.has_bursts() {
-                limits.progress_interval = self.world.scenario.cluster.options.election_timeout.times(2);
+                let timeouts = if self.world.scenario.workload.varies_arguments { 1 + seed % 4 } else { 2 };
+                limits.progress_interval = self.world.election_timeouts(timeouts);
             }
             if let bytes @ 1.. = self.world.scenario.workload.etcd.buffer_bytes {
                 limits.watch_credit_bytes = limits.watch_credit_bytes.min(bytes);
@@ -137,12 +138,11 @@ impl Driver<'_> {
         let member = self.member_status(id);
         let has_leader = member.status.leader.is_some();
         let is_learner = member.status.role == ReportedRole::Learner;
-        let is_available = member.unavailability.is_none();
         self.report_to_oracles(EtcdEvent::GatewayIterationBegan {
             id,
             has_leader,
             is_learner,
-            is_available,
+            unavailability: member.unavailability,
             oldest: member.oldest_revision,
         });
         self.time_out_connections(id, now);

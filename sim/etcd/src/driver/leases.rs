@@ -5,10 +5,7 @@ use super::{
     Driver, EtcdStep,
     calls::{Method, Timeout},
 };
-use crate::oracles::{
-    Failure, Query, Reply,
-    leases::{TTL, queue_name},
-};
+use crate::oracles::{Failure, Query, Reply, leases::queue_name};
 use iosdb_core::Nanos;
 use iosdb_gateway::messages::{
     etcdserverpb::{
@@ -79,9 +76,11 @@ impl Driver<'_> {
 
     fn call_grant(&mut self, client: u8, rng: &mut Random) {
         let id = if rng.one_in(3) { (1 << 62) + rng.below(1 << 60) as i64 } else { 0 };
-        let request = LeaseGrantRequest { ttl: TTL, id };
+        // Most leases get the shortest TTL, so that they can expire during a run.
+        let ttl = if self.world.scenario.workload.varies_arguments { *rng.pick(&[-1, 0, 1, 1, 1, 1, 2, 3]) } else { 1 };
+        let request = LeaseGrantRequest { ttl, id };
         let method = method("/etcdserverpb.Lease/LeaseGrant");
-        self.call_then(client, method, &[request], Query::Grant(id), move |driver, reply| {
+        self.call_then(client, method, &[request], Query::Grant { id, ttl }, move |driver, reply| {
             if let Ok(LeaseGrantResponse { id, .. }) = reply {
                 let holder = &mut driver.etcd_client(client).lease_holder;
                 holder.lease = id;

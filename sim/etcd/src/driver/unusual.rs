@@ -148,13 +148,7 @@ impl Driver<'_> {
             }
             2 if rng.one_in(4) => {
                 let read = Request::RequestRange(RangeRequest { key: "k".into(), ..Default::default() });
-                self.send_kv(
-                    client,
-                    &transaction_of(vec![read; 129]),
-                    Method::unary,
-                    Query::Invalid(Reason::TooManyOperations),
-                    |_, _| {},
-                );
+                self.call_at_operation_limit(client, read, rng);
             }
             // As in etcd, a nested transaction may delete a key that an earlier one puts.
             2..4 => {
@@ -167,6 +161,28 @@ impl Driver<'_> {
             }
             _ => self.call_kv_method(client, transaction_of(deletions.chain([put])), Method::unary, |_, _| {}),
         }
+    }
+
+    /// Sends a transaction that repeats `read` once more than the limit allows. With `varied_arguments`, the excess may
+    /// be in any of the transaction's three lists, or the transaction may be exactly at the limit.
+    fn call_at_operation_limit(&mut self, client: u8, read: Request, rng: &mut Random) {
+        let limit = self.world.scenario.cluster.gateway_limits.transaction_operations_max;
+        let variant = if self.world.scenario.workload.varies_arguments { rng.below(5) } else { 0 };
+        let operations = vec![RequestOp { request: Some(read) }; limit + 1];
+        let transaction = match variant {
+            0 => TxnRequest { success: operations, ..Default::default() },
+            1 => TxnRequest { failure: operations, ..Default::default() },
+            2 => {
+                let compare = Compare { key: key(0), ..Default::default() };
+                TxnRequest { compare: vec![compare; limit + 1], ..Default::default() }
+            }
+            _ => {
+                let transaction = TxnRequest { failure: operations[1..].to_vec(), ..Default::default() };
+                return self.call_kv_method(client, Request::RequestTxn(transaction), Method::unary, |_, _| {});
+            }
+        };
+        let query = Query::Invalid(Reason::TooManyOperations);
+        self.send_kv(client, &Request::RequestTxn(transaction), Method::unary, query, |_, _| {});
     }
 
     /// Requests a watch that starts at a negative revision, or whose range is empty.

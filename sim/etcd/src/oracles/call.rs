@@ -2,7 +2,7 @@
 
 use super::{Reason, ensure};
 use bytes::Bytes;
-use iosdb_core::{Index, NodeId, Time, message::Alarm};
+use iosdb_core::{Index, Nanos, NodeId, Time, message::Alarm};
 use iosdb_gateway::{
     Code,
     client::CallError,
@@ -23,8 +23,12 @@ pub enum Query {
     Kv(Request),
     RangeStream(Request),
     Compact(i64),
-    /// The requested id, or 0.
-    Grant(i64),
+    Grant {
+        /// The requested id, or 0.
+        id: i64,
+        /// The requested time to live, in seconds.
+        ttl: i64,
+    },
     KeepAlive(Vec<i64>),
     Revoke(i64),
     TimeToLive(i64),
@@ -121,6 +125,14 @@ impl Failure {
     }
 }
 
+/// What the headers of a call tell the gateway.
+#[derive(Clone, Copy, Default)]
+pub struct CallOptions {
+    pub is_go_client: bool,
+    pub requires_leader: bool,
+    pub timeout: Option<Nanos>,
+}
+
 /// A call, and the state of the cluster at its start.
 #[derive(Clone, Copy)]
 pub struct Context {
@@ -133,6 +145,7 @@ pub struct Context {
     pub is_tenant: bool,
     pub node: NodeId,
     pub path: &'static str,
+    pub options: CallOptions,
     pub began_at: Time,
     /// The highest revision that any member had executed when the call began. A linearizable reply cannot be older.
     pub executed_revision_at_start: i64,

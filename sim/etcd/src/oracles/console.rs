@@ -6,15 +6,20 @@ use super::{
 };
 use bytes::Bytes;
 use iosdb_core::{Index, LeaseId};
-use iosdb_gateway::messages::iospb as pb;
+use iosdb_gateway::messages::{
+    iospb as pb,
+    mvccpb::{KeyValue, event::EventType},
+};
 use iosdb_sim::internals::oracles::{Event, callers};
 use iosdb_store::{OperationReply, locks::lock_request_of, undo::Action};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A request to undo the revisions from `first` to `last`. A `last` of 0 stands for the current revision.
 #[derive(Clone, Copy)]
 pub struct Undo {
-    pub prefix: &'static str,
+    pub key: &'static [u8],
+    pub is_prefix: bool,
+    pub is_deletions_only: bool,
     pub first: i64,
     pub last: i64,
     pub is_dry_run: bool,
@@ -153,7 +158,7 @@ impl EtcdCheck {
         &self,
         event: &Event<'_>,
         context: &Context,
-        Undo { prefix, first, last, is_dry_run }: Undo,
+        Undo { key: selected, is_prefix, is_deletions_only, first, last, is_dry_run }: Undo,
         reply: Reply<pb::UndoResponse>,
     ) -> Verdict {
         let reply = match &reply {
@@ -168,12 +173,25 @@ impl EtcdCheck {
         };
         ensure!(has_scope && (!is_dry_run || reply.revision == 0), "the reply is {}", format_for_violation(reply));
         let revisions = &self.revisions;
-        let keys = revisions.events(first, reply.last_revision).iter().map(|event| &entry_of(event).key);
-        let is_covered = |key: &&Bytes| key.starts_with(prefix.as_bytes()) && (!reply.more || **key < reply.cursor);
-        let changed: BTreeSet<_> = keys.filter(is_covered).collect();
+        let is_selected = |key: &Bytes| if is_prefix { key.starts_with(selected) } else { key == selected };
+        // Each key that the undo covers, and the revision whose state the key must get back.
+        let mut changed = BTreeMap::new();
+        for change in revisions.events(first, reply.last_revision) {
+            let KeyValue { key, mod_revision, .. } = entry_of(change);
+            if !is_selected(key) || reply.more && *key >= reply.cursor {
+                continue;
+            }
+            if !is_deletions_only {
+                changed.insert(key, first - 1);
+            } else if change.r#type == EventType::Delete as i32 {
+                changed.insert(key, mod_revision - 1);
+            } else {
+                changed.remove(key);
+            }
+        }
         let count = |action: Action| reply.steps.iter().filter(|step| step.action == action.name()).count() as i64;
         let counts = [Action::Restore, Action::Delete, Action::Conflict].map(count);
-        let is_in_scope = reply.steps.iter().all(|step| changed.contains(&step.key));
+        let is_in_scope = reply.steps.iter().all(|step| changed.contains_key(&step.key));
         ensure!(
             is_in_scope && counts == [reply.restored, reply.deleted, reply.conflicts],
             "it gives {}",
@@ -183,12 +201,12 @@ impl EtcdCheck {
             .events(context.executed_revision_at_start, i64::MAX)
             .iter()
             .map(|event| entry_of(event).mod_revision);
-        for key in changed {
+        for (key, earlier) in changed {
             let value_at = |revision| revisions.entries(key, b"", revision).next().map(|entry| &entry.value);
             let is_restored = later_revisions
                 .clone()
                 .chain([context.executed_revision_at_start])
-                .any(|at| value_at(at) == value_at(first - 1));
+                .any(|at| value_at(at) == value_at(earlier));
             let is_skipped = reply.steps.iter().any(|step| step.key == key && (is_dry_run || !step.why.is_empty()));
             ensure!(
                 is_restored || is_skipped,

@@ -35,17 +35,17 @@ use iosdb_sim::{
     },
 };
 
-/// The time to live of all leases, in seconds. It is the shortest that etcd's protocol can express.
-pub const TTL: i64 = 1;
-/// The part of the time to live that a client can rely on, provided that no clock runs fast by more than
+/// The part of each second of a time to live that a client can rely on, provided that no clock runs fast by more than
 /// [`SKEW_MAX_PPM`] parts per million.
-const RELIABLE_TTL: Nanos = Nanos::millis(990);
+const RELIABLE_SECOND: Nanos = Nanos::millis(990);
 const SKEW_MAX_PPM: i32 = 5000;
 
 /// What the simulator knows about a lease.
 #[derive(Default)]
 pub struct Lease {
     granted_at: Time,
+    /// The granted time to live, in seconds.
+    ttl: i64,
     /// The lease must exist until this time.
     valid_until: Time,
     pub is_revocation_sent: bool,
@@ -98,16 +98,19 @@ impl EtcdCheck {
         &mut self,
         event: &Event<'_>,
         context: &Context,
-        id: i64,
+        (id, requested_ttl): (i64, i64),
         reply: Reply<LeaseGrantResponse>,
     ) -> Verdict {
         let reply = or_check_failure!(reply);
+        let ttl_min = event.scenario.cluster.gateway_limits.lease_ttl_min.0 / Nanos::secs(1).0;
+        let ttl = requested_ttl.max(ttl_min.cast_signed());
         ensure!(
-            reply.ttl == TTL && reply.id != 0 && [0, reply.id].contains(&id),
+            reply.ttl == ttl && reply.id != 0 && [0, reply.id].contains(&id),
             "wrong grant: {}",
             format_for_violation(&reply)
         );
-        let lease = Lease { granted_at: event.now, valid_until: context.began_at + RELIABLE_TTL, ..Lease::default() };
+        let valid_until = context.began_at + RELIABLE_SECOND.times(ttl.cast_unsigned());
+        let lease = Lease { granted_at: event.now, ttl, valid_until, ..Lease::default() };
         ensure!(self.leases.insert(reply.id, lease).is_none(), "lease {} is granted twice", reply.id);
         context.check_revision_is_fresh(revision_of(reply.header)?)
     }
@@ -124,7 +127,7 @@ impl EtcdCheck {
         if ttl == 0 {
             return self.check_lease_gone(event, id);
         }
-        ensure!(ttl == TTL, "lease {id} is refreshed for {ttl} seconds");
+        ensure!(ttl == self.lease(id).ttl, "lease {id} is refreshed for {ttl} seconds");
         // The log time of the last refresh reveals a lost refresh immediately, and even while clocks are wrong.
         let model = event.model();
         let start = (context.executed_index_at_start, context.executed_index_at_start);
@@ -132,7 +135,7 @@ impl EtcdCheck {
         let is_fresh = refreshed_at.is_none_or(|at| model.states_during(start).all(|state| state.log_time <= at));
         ensure!(is_fresh, "lease {id} was last refreshed before the call");
         let lease = self.lease(id);
-        lease.valid_until = lease.valid_until.max(context.began_at + RELIABLE_TTL);
+        lease.valid_until = lease.valid_until.max(context.began_at + RELIABLE_SECOND.times(ttl.cast_unsigned()));
         self.check_lease_exists(context, id)
     }
 
@@ -171,7 +174,8 @@ impl EtcdCheck {
             return self.check_lease_gone(event, id);
         }
         reply.keys.sort();
-        let has_valid_times = (0..=TTL).contains(&reply.ttl) && reply.granted_ttl == TTL;
+        let ttl = self.lease(id).ttl;
+        let has_valid_times = (0..=ttl).contains(&reply.ttl) && reply.granted_ttl == ttl;
         ensure!(
             has_valid_times && reply.keys == self.keys_of_lease(id, revision),
             "wrong TTL or keys in the reply {}",

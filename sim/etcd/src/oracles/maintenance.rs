@@ -61,7 +61,10 @@ impl EtcdCheck {
         node: NodeId,
         is_voter: bool,
     ) -> Verdict {
-        let voters = members.iter().filter(|member| !member.is_learner);
+        // As in etcd, a member that was added as a voter is listed as one before it has started. Ids above those of the
+        // machines belong to such reservations.
+        let voters =
+            members.iter().filter(|member| !member.is_learner && member.id <= u64::from(event.scenario.cluster.nodes));
         let voters: Vec<NodeId> = voters.map(|member| NodeId((member.id - 1) as u8)).collect();
         let epochs = event.ghost.epochs();
         let has_voters = |epoch| epochs.range_of(Epoch(epoch)).is_ok_and(|range| range.spec.members == voters);

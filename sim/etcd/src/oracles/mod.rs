@@ -18,12 +18,12 @@ pub mod retention;
 pub mod tokens;
 pub mod watches;
 
-pub use call::{Context, Failure, Query, Reply, decode, revision_of};
+pub use call::{CallOptions, Context, Failure, Query, Reply, decode, revision_of};
 pub use reason::Reason;
 
 use bytes::Bytes;
 use call::Verdict;
-use iosdb_core::{NodeEvent, NodeId, Revision, Time, message::ClientResponse};
+use iosdb_core::{NodeEvent, NodeId, Revision, Time, Unavailability, message::ClientResponse};
 use iosdb_gateway::messages::{
     etcdserverpb::{AuthDisableResponse, WatchCreateRequest, WatchResponse},
     mvccpb::KeyValue,
@@ -45,7 +45,9 @@ use std::collections::BTreeMap;
 pub enum EtcdEvent {
     /// A gateway has begun an iteration, and has read this status of its member. The store's history begins at
     /// `oldest`.
-    GatewayIterationBegan { id: NodeId, has_leader: bool, is_learner: bool, is_available: bool, oldest: Revision },
+    GatewayIterationBegan {
+        id: NodeId, has_leader: bool, is_learner: bool, unavailability: Option<Unavailability>, oldest: Revision,
+    },
     Called { context: Context, query: Query },
     Replied { context: Context, reply: Reply<Bytes> },
     /// Follows a `Sample`, once for each call that is waiting only for its gateway: the client is running, and no bytes
@@ -122,6 +124,7 @@ impl EtcdCheck {
                 delay_causes.backoff_until = Time::ZERO;
                 delay_causes.leaderless_since = None;
                 delay_causes.unavailable_at = Some(event.now);
+                delay_causes.may_reject_at = [Some(event.now); 2];
             }
             _ => {}
         }
@@ -130,11 +133,8 @@ impl EtcdCheck {
 
     pub fn observe_etcd(&mut self, event: &Event<'_>, etcd_event: &EtcdEvent) -> Result<(), Violation> {
         match *etcd_event {
-            EtcdEvent::GatewayIterationBegan { id, has_leader, is_learner, is_available, oldest } => {
-                self.delay_causes.entry(id).or_default().is_unavailable = !is_available;
-                if !is_available {
-                    self.delay_causes.entry(id).or_default().unavailable_at = Some(event.now);
-                }
+            EtcdEvent::GatewayIterationBegan { id, has_leader, is_learner, unavailability, oldest } => {
+                self.observe_unavailability(event, id, unavailability);
                 if is_learner {
                     self.delay_causes.entry(id).or_default().learner_at = Some(event.now);
                 }
@@ -225,6 +225,9 @@ impl EtcdCheck {
         {
             return Err((Oracle::Availability, format!("nothing justifies {}", format_for_violation(failure))));
         }
+        if let (Err(Failure::Rejected(reason, text)), Query::Kv(_)) = (reply, &self.calls[&key].query) {
+            self.check_rejection(event, context, *reason, text).map_err(|problem| (Oracle::Availability, problem))?;
+        }
         let mut call = self.calls.remove(&key).expect("a reply belongs to a call");
         let header = reply.as_ref().map_or(Ok(()), |bytes| self.check_header(event, context, bytes));
         let verdict = header.and_then(|()| self.check_content(event, context, &mut call, reply));
@@ -243,7 +246,7 @@ impl EtcdCheck {
             Query::Kv(request) => self.check_kv(event, context, request, reply),
             Query::RangeStream(request) => self.check_chunk(event, context, request, &mut call.pairs, decode(reply)),
             Query::Compact(revision) => self.check_compaction(context, *revision, decode(reply)),
-            Query::Grant(id) => self.check_grant(event, context, *id, decode(reply)),
+            Query::Grant { id, ttl } => self.check_grant(event, context, (*id, *ttl), decode(reply)),
             Query::KeepAlive(ids) => {
                 self.check_keep_alive(event, context, ids.get(call.replies).copied(), decode(reply))
             }

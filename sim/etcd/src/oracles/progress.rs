@@ -5,10 +5,13 @@
 //!   start. For a watch, `Observe`, `Lock` or `Campaign`, a reply is due once the member has executed the change that
 //!   the call waits for.
 //! - A gateway reports the cluster as unavailable only if its member has given it a reason during the call.
-//! - A member that has had no leader for some seconds rejects new calls, so that clients can try other members.
+//! - A member without a leader rejects new calls, so that clients can try other members. `docs/reference/faults.md`
+//!   says how soon, and with which error. Both depend on the client. No member rejects a call sooner than that.
 
-use super::{Call, Context, EtcdCheck, Failure, Query, Reason, leases::queue_name};
-use iosdb_core::{Nanos, NodeId, Time, client::ClientOptions, message::Rejection, service::Watchable};
+use super::{Call, CallOptions, Context, EtcdCheck, Failure, Query, Reason, ensure, leases::queue_name};
+use iosdb_core::{
+    Nanos, NodeId, Time, Unavailability, Unavailable, client::ClientOptions, message::Rejection, service::Watchable,
+};
 use iosdb_gateway::REQUEST_TIMEOUT;
 use iosdb_sim::{
     Oracle,
@@ -25,10 +28,13 @@ pub(super) const IDLE_SAMPLES_MAX: u8 = 5;
 /// The longest pause before a gateway opens a watch again.
 const WATCH_BACKOFF_MAX: Nanos = Nanos::secs(2);
 
-/// A member may hold calls for this long after it has lost its leader, because an election may complete meanwhile.
-const ELECTION_WAIT_MAX: Nanos = Nanos::secs(3);
-/// After [`ELECTION_WAIT_MAX`], the member may take this long to reject a call.
+/// How long an unavailable member holds calls, because an election may complete meanwhile. The first time is for other
+/// clients, and the second for etcd's Go client.
+const GRACE_PERIODS: [Nanos; 2] = [Nanos::secs(3), Nanos::millis(500)];
+/// After the grace period, the member may take this long to reject a call.
 const REJECTION_DELAY_MAX: Nanos = Nanos::secs(1);
+/// The only error after which etcd's Go client retries a write.
+const GO_CLIENT_REJECTION: &str = "there is no connection available";
 
 /// What a gateway has seen of its member that would justify a delayed or failed call.
 #[derive(Default)]
@@ -45,9 +51,46 @@ pub(super) struct DelayCauses {
     pub is_unavailable: bool,
     /// Since when the gateway has seen no leader: in simulated time, and on the member's clock.
     pub leaderless_since: Option<(Time, Time)>,
+    /// For each of the [`GRACE_PERIODS`]: the last time at which the gateway was allowed to reject calls.
+    pub may_reject_at: [Option<Time>; 2],
 }
 
 impl EtcdCheck {
+    pub(super) fn observe_unavailability(&mut self, event: &Event<'_>, id: NodeId, period: Option<Unavailability>) {
+        let delay_causes = self.delay_causes.entry(id).or_default();
+        delay_causes.is_unavailable = period.is_some();
+        let Some(Unavailability { reason, since, .. }) = period else { return };
+        delay_causes.unavailable_at = Some(event.now);
+        let duration = event.cluster.local_time(id).since(since);
+        for (may_reject_at, grace_period) in delay_causes.may_reject_at.iter_mut().zip(GRACE_PERIODS) {
+            if duration >= grace_period || reason == Unavailable::Starting {
+                *may_reject_at = Some(event.now);
+            }
+        }
+    }
+
+    /// Checks the time and the error with which an unavailable member has rejected a `KV` call.
+    pub(super) fn check_rejection(
+        &self,
+        event: &Event<'_>,
+        context: &Context,
+        reason: Reason,
+        text: &str,
+    ) -> Result<(), String> {
+        let CallOptions { is_go_client, requires_leader, .. } = context.options;
+        ensure!(is_go_client || text != GO_CLIENT_REJECTION, "another client gets the error for etcd's Go client");
+        let is_unavailable = matches!(reason, Reason::NoLeader | Reason::RetryElsewhere);
+        // A request that a member has rejected until its timeout ends with the error `no leader` too.
+        if !is_unavailable || requires_leader || may_have_timed_out(event, context) {
+            return Ok(());
+        }
+        ensure!(!is_go_client || text == GO_CLIENT_REJECTION, "the Go client does not retry a write after {text:?}");
+        let Some(delay_causes) = self.delay_causes.get(&context.node) else { return Ok(()) };
+        let may_reject_at = delay_causes.may_reject_at[usize::from(is_go_client)].max(delay_causes.learner_at);
+        ensure!(may_reject_at >= Some(context.began_at), "the call is rejected before an election could complete");
+        Ok(())
+    }
+
     pub(super) fn observe_leader(&mut self, event: &Event<'_>, id: NodeId, has_leader: bool) {
         let leaderless_since = &mut self.delay_causes.entry(id).or_default().leaderless_since;
         if has_leader {
@@ -71,7 +114,8 @@ impl EtcdCheck {
             return Ok(());
         };
         let now = event.cluster.local_time(node);
-        let due = *call.rejection_due.get_or_insert(now.max(local_since + ELECTION_WAIT_MAX) + REJECTION_DELAY_MAX);
+        let grace_period = GRACE_PERIODS[usize::from(context.options.is_go_client)];
+        let due = *call.rejection_due.get_or_insert(now.max(local_since + grace_period) + REJECTION_DELAY_MAX);
         if now <= due {
             return Ok(());
         }
@@ -172,15 +216,17 @@ impl EtcdCheck {
                     || delay_causes.is_some_and(|delay_causes| delay_causes.unavailable_at >= began_at)
             }
             (Reason::TooManyRequests, _) => capacity(limits) != capacity(defaults),
-            // Only half of the timeout is required, to allow for a fast clock. The gateway also fails a call whose
-            // client pauses in the middle of its request, as in seed 270103002749.
-            (Reason::TimedOut, _) => {
-                let timeout = REQUEST_TIMEOUT.min(limits.stall_timeout);
-                event.now.since(context.began_at).times(2) >= timeout || !event.scenario.has_steady_clocks(5000)
-            }
+            (Reason::TimedOut, _) => may_have_timed_out(event, context),
             _ => true,
         }
     }
+}
+
+/// Whether the gateway's timeout for the call may have passed. Only half of it is required, to allow for a fast clock.
+/// The gateway also fails a call whose client pauses in the middle of its request, as in seed 270103002749.
+fn may_have_timed_out(event: &Event<'_>, context: &Context) -> bool {
+    let timeout = REQUEST_TIMEOUT.min(event.scenario.cluster.gateway_limits.stall_timeout);
+    event.now.since(context.began_at).times(2) >= timeout || !event.scenario.has_steady_clocks(5000)
 }
 
 /// Whether the gateway polls its member for this call, or delays it to slow down the guessing of passwords.

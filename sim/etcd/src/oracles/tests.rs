@@ -40,6 +40,7 @@ impl PendingCall {
             is_tenant: false,
             node: NodeId(0),
             path,
+            options: Default::default(),
             began_at: Time::ZERO,
             executed_revision_at_start: 1,
             executed_index_at_start: Index(1),
@@ -148,7 +149,14 @@ fn users_and_passwords_must_agree_with_the_model() {
 fn console_replies_must_not_contain_invented_entries() {
     let query = SizeQuery { prefix: b"", measure: Measure::Children, cursor: b"", limit: 9 };
     let sizes = Query::Read { operation: encode_list(&[Operation::Sizes(query)]), rows_max: 9 };
-    let undo = Query::Undo(console::Undo { prefix: "", first: 1, last: 1, is_dry_run: false });
+    let undo = Query::Undo(console::Undo {
+        key: b"",
+        is_prefix: true,
+        is_deletions_only: false,
+        first: 1,
+        last: 1,
+        is_dry_run: false,
+    });
     for (count, is_right) in [(0, true), (1, false)] {
         let reply = iospb::SizesResponse { rows: vec![Default::default(); count], ..Default::default() };
         assert_eq!(accepts("/iospb", &sizes, reply), is_right);

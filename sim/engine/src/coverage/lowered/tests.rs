@@ -13,6 +13,8 @@ fn the_generator_lowers_every_field_of_the_limits() {
     let gateway_keys: Vec<String> = gateway_fields
         // Timeouts are shortened with the other durations.
         .filter(|field| !field.ends_with("_timeout"))
+        // The limits on the arguments of calls vary with those arguments.
+        .filter(|field| !["transaction_operations_max", "lease_ttl_min"].contains(field))
         .map(|field| [GATEWAY_PREFIX, field].concat())
         .collect();
     let store_fields = store_fields.filter(|field| *field != "request_work");

@@ -422,6 +422,12 @@ impl Availability {
         self.disturbed_until[usize::from(id.0) * (self.member_count + 1)]
     }
 
+    /// Whether the link between two members has been undisturbed in both directions. If `first` and `second` are the
+    /// same member, the result is about that member itself.
+    pub fn is_link_undisturbed(&self, first: NodeId, second: NodeId, since: Time) -> bool {
+        self.is_undisturbed(first, second, since) && self.is_undisturbed(second, first, since)
+    }
+
     fn is_undisturbed(&self, from: NodeId, to: NodeId, since: Time) -> bool {
         self.disturbed_until[usize::from(from.0) * self.member_count + usize::from(to.0)] <= since
     }

@@ -204,6 +204,8 @@ pub enum Corruption {
     Unreadable,
     /// The whole part goes back to an earlier version of itself.
     OlderVersion,
+    /// The file is deleted. This applies to a snapshot or a segment, and only while the member is down.
+    Missing,
 }
 
 impl Keyword for Corruption {
@@ -215,6 +217,7 @@ impl Keyword for Corruption {
         ("misdirected", Corruption::Misdirected),
         ("unreadable", Corruption::Unreadable),
         ("older", Corruption::OlderVersion),
+        ("missing", Corruption::Missing),
     ];
 }
 

@@ -46,6 +46,9 @@ impl BitRot {
         check::require(!is_segment || index.is_none(), || {
             "a segment takes no index, because it holds the records of many indexes".into()
         })?;
+        check::require(is_segment || *part == BitRotPart::Snapshot || *corruption != Corruption::Missing, || {
+            "only a whole file can be missing: a segment or a snapshot".into()
+        })?;
         check::require(!is_segment || !matches!(corruption, Corruption::Bit), || {
             "the kind of damage to a segment cannot be \"bit\": use \"body\" or \"slot\" for that".into()
         })

@@ -81,6 +81,21 @@ fn generate_options(random: &mut Random, step: Nanos, has_faults: bool) -> Archi
     }
 }
 
+/// Replaces the intervals and sizes for which [`generate_options`] has only a few values.
+fn vary_options(random: &mut Random, step: Nanos, options: ArchiveOptions) -> ArchiveOptions {
+    let mut quarter_steps = |low: u64, high: u64| Nanos(step.0 / 4 * (low + random.below(high - low + 1)));
+    ArchiveOptions {
+        read_every: quarter_steps(1, 8),
+        empty_segment_every: options.segment_every + quarter_steps(0, 24),
+        verify_every: quarter_steps(8, 48),
+        retry_after: quarter_steps(1, 6),
+        keep_for: options.keep_for.map(|_| quarter_steps(4, 100)),
+        segment_bytes: options.segment_bytes / 2 + random.below(options.segment_bytes as u64) as usize,
+        queued_segments: 1 + random.below(4) as usize,
+        ..options
+    }
+}
+
 fn new_writer(options: ArchiveOptions, archive: &Archive, now: Time) -> ArchiveWriter {
     ArchiveWriter::new(options, archive.catalog(), now, UnixTime::from_nanos(START_UNIX_NS.0 + now.0))
 }
@@ -114,10 +129,14 @@ impl Driver<'_> {
         if step == Nanos::ZERO || self.world.system_under_test.is_some() {
             return;
         }
-        let options = match self.world.scenario.workload.has_bursts() {
-            true => ArchiveOptions::default(),
-            false => generate_options(&mut random, step, self.world.scenario.workload.archive_faults),
-        };
+        let workload = &self.world.scenario.workload;
+        let mut options = ArchiveOptions::default();
+        if !workload.has_bursts() {
+            options = generate_options(&mut random, step, workload.archive_faults);
+            if workload.varies_arguments {
+                options = vary_options(&mut random, step, options);
+            }
+        }
         let archive = Archive { keep_for: options.keep_for, ..Archive::default() };
         self.state_mut().archiver = Some(Archiver {
             writer: new_writer(options, &archive, Time::ZERO),

@@ -52,6 +52,7 @@ pub struct Revert {
     plan: Vec<u8>,
     /// The encoded steps of each transaction that has not begun yet. Empty until the plan is complete.
     transactions: VecDeque<Bytes>,
+    pub writes_per_transaction: usize,
 }
 
 impl Revert {
@@ -69,7 +70,7 @@ impl Revert {
         };
         let options = RevertOptions { missing_only: arguments.missing_only, with_leases: random.below(2) == 0 };
         let planner = RevertPlanner::new(arguments.selection(), EarlierState::History(Revision(first.0 - 1)), options);
-        Self { arguments, planner, plan: Vec::new(), transactions: VecDeque::new() }
+        Self { arguments, planner, plan: Vec::new(), transactions: VecDeque::new(), writes_per_transaction: 2 }
     }
 
     pub fn scope(&self) -> Scope {
@@ -87,7 +88,7 @@ impl Revert {
             // Simulated plans would always fit into one transaction. Several small ones allow faults between them.
             let order = self.planner.clone().into_write_order();
             let step_bytes = |write: &PlannedWrite| &self.plan[write.location.clone()];
-            let transactions = order.batches().into_iter().flat_map(|batch| batch.chunks(2));
+            let transactions = order.batches().into_iter().flat_map(|batch| batch.chunks(self.writes_per_transaction));
             self.transactions =
                 transactions.map(|writes| writes.iter().flat_map(step_bytes).copied().collect()).collect();
         }

@@ -1,6 +1,6 @@
 //! Clients that run [undo](iosdb_store::undo) between their random requests.
 
-use super::{Driver, State, generate_key_group, revert::Revert};
+use super::{Driver, State, generate_key_group, revert::Revert, undo_oracle::PagedPlan};
 use crate::{
     coverage::CoveragePoint,
     store_model::{KeyGroup, StoreModel},
@@ -37,7 +37,7 @@ struct Undo {
 #[derive(Clone, Debug)]
 enum Plan {
     /// Each page is applied before the next one is read, as in the gateway.
-    Paged(Planner),
+    Paged(Planner, PagedPlan),
     /// The whole plan is read first, as in `ios revert`.
     Revert(Box<Revert>),
 }
@@ -45,14 +45,14 @@ enum Plan {
 impl Plan {
     fn scope(&self) -> Scope {
         match self {
-            Plan::Paged(planner) => planner.scope(),
+            Plan::Paged(planner, _) => planner.scope(),
             Plan::Revert(revert) => revert.scope(),
         }
     }
 
     fn request(&self) -> Option<Bytes> {
         match self {
-            Plan::Paged(planner) => planner.request(),
+            Plan::Paged(planner, _) => planner.request(),
             Plan::Revert(revert) => revert.request(),
         }
     }
@@ -71,7 +71,7 @@ impl Undo {
     fn generate(
         random: &mut Random,
         model: &StoreModel,
-        keys: Keys<'_>,
+        keys: Keys<'static>,
         revert_group: Option<KeyGroup>,
     ) -> Option<Self> {
         let end = model.state().revision.next();
@@ -81,14 +81,19 @@ impl Undo {
         let scope = Scope { first, last, deletions_only: random.below(4) == 0, with_leases: random.below(2) == 0 };
         let plan = match revert_group {
             Some(group) if random.below(2) == 0 => Plan::Revert(Box::new(Revert::generate(random, group, first))),
-            _ => Plan::Paged(Planner::new(keys, scope)),
+            _ => Plan::Paged(Planner::new(keys, scope), PagedPlan::new(keys)),
         };
         Some(Self { plan, applier: Applier::new(&Bytes::new()), awaited_request: 0 })
     }
 
     fn on_plan_reply(&mut self, revision: Revision, reply: &Bytes) -> Result<(), ReplyError> {
         match &mut self.plan {
-            Plan::Paged(planner) => planner.on_reply(revision, reply).map(|page| self.applier = Applier::new(&page)),
+            Plan::Paged(planner, plan) => {
+                let page = planner.on_reply(revision, reply)?;
+                plan.add_page(&page);
+                self.applier = Applier::new(&page);
+                Ok(())
+            }
             Plan::Revert(revert) => revert.on_reply(revision, reply),
         }
     }
@@ -99,6 +104,18 @@ impl Undo {
         let key = self.applier.steps().find(|step| step.action.writes())?.key;
         let operations = [Operation::AllowRewrites, Operation::put(key, b"newer"), Operation::delete(key)];
         Some(encode_list(&operations[..2 + random.below(2) as usize]).into())
+    }
+}
+
+/// Generates one key of `group`, a range between two of its keys, or a range up to its end.
+fn generate_range(random: &mut Random, group: KeyGroup) -> Keys<'static> {
+    let first = random.below(group.keys.len() as u64 - 1) as usize;
+    let end = *random.pick(&group.keys[first + 1..]);
+    match random.below(8) {
+        0 => Keys::One(*random.pick(group.keys)),
+        1..3 => Keys::Between(group.keys[first], end),
+        3..5 => Keys::Between(group.keys[0], end),
+        _ => group.starting_at(group.keys[first / 2]),
     }
 }
 
@@ -115,11 +132,21 @@ impl Driver<'_> {
         if self.client(client_id).undo_client.request_count == REQUESTS_MAX {
             return None;
         }
-        let keys = group.starting_at(group.keys[random.below(3) as usize]);
+        let varies_arguments = self.world.scenario.workload.varies_arguments;
+        let keys = if varies_arguments {
+            generate_range(&mut random, group)
+        } else {
+            group.starting_at(group.keys[random.below(3) as usize])
+        };
         if self.client(client_id).undo_client.undo.is_none() && random.below(5) == 0 {
             let revert_group = self.world.scenario.workload.revert.then_some(group);
             self.client(client_id).undo_client.undo =
                 Undo::generate(&mut random, &self.world.oracles.model.model, keys, revert_group);
+            if varies_arguments
+                && let Some(Undo { plan: Plan::Revert(revert), .. }) = &mut self.client(client_id).undo_client.undo
+            {
+                revert.writes_per_transaction = 1 + random.below(6) as usize;
+            }
         }
         let client = &mut self.client(client_id).undo_client;
         let Some(undo) = &mut client.undo else {
@@ -155,6 +182,13 @@ impl Driver<'_> {
             Outcome::NotDone { reason: WhyNotDone::Refused(_) } => return,
             Outcome::NotDone { .. } | Outcome::Unknown { .. } => Ok(()),
         };
+        if let Plan::Paged(planner, plan) = &undo.plan
+            && !is_applying
+            && planner.request().is_none()
+        {
+            self.world
+                .check(|state: &mut State, event| state.undo_check.check_paged_plan(event, plan, planner.scope()));
+        }
         let is_page_done = undo.applier.request().is_none();
         if is_applying && is_page_done {
             self.world.outcome.coverage.insert(CoveragePoint::UndoApplied);

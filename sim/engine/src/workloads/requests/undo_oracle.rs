@@ -14,8 +14,49 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision};
-use iosdb_store::undo::{Action, Scope, Step};
+use iosdb_store::{
+    Keys, List,
+    undo::{Action, Scope, Step},
+};
 use std::collections::BTreeMap;
+
+/// The keys that an undo is asked to revert, and the keys in the pages of its plan so far.
+#[derive(Clone, Debug)]
+pub struct PagedPlan {
+    keys: Keys<'static>,
+    planned_keys: Vec<Vec<u8>>,
+}
+
+impl PagedPlan {
+    pub fn new(keys: Keys<'static>) -> Self {
+        Self { keys, planned_keys: Vec::new() }
+    }
+
+    pub fn add_page(&mut self, steps: &[u8]) {
+        self.planned_keys.extend(List::<Step<'_>>::new(steps).items().map(|step| step.key.to_vec()));
+    }
+
+    /// Checks that the complete plan has no key outside its range, and every key that only the undone revisions have
+    /// changed.
+    fn check(&self, model: &StoreModel, scope: Scope) -> Result<(), String> {
+        if let Some(key) = self.planned_keys.iter().find(|key| !self.keys.contains(key)) {
+            return Err(format!("an undo plans a key outside its range: \"{}\"", key.escape_ascii()));
+        }
+        let changes = model.changes_in(Revision(0), Revision(u64::MAX));
+        for change in model.changes_in(scope.first, scope.last.next()) {
+            let key = &change.after.key;
+            let mut key_changes = changes.iter().filter(|other| other.after.key == *key);
+            let is_latest = key_changes.clone().next_back().is_some_and(|last| std::ptr::eq(last, change));
+            let first = if scope.deletions_only { change.revision } else { scope.first };
+            let wanted = key_changes.rfind(|earlier| earlier.revision < first).and_then(content_after);
+            let needs_step = wanted != content_after(change) && (change.deleted || !scope.deletions_only);
+            if is_latest && needs_step && self.keys.contains(key) && !self.planned_keys.contains(key) {
+                return Err(format!("an undo overlooks a key in its range: \"{}\"", key.escape_ascii()));
+            }
+        }
+        Ok(())
+    }
+}
 
 #[derive(Default)]
 pub struct UndoCheck {
@@ -45,6 +86,12 @@ impl UndoCheck {
     pub fn check_revert_plan(&self, event: &Event<'_>, revert: &Revert) -> Verdict {
         event.count_check(Oracle::Undo);
         revert.check_plan(&event.model().model).or_else(|text| event.violation(Oracle::Undo, text))
+    }
+
+    /// Checks the plan of an undo, when its last page has arrived.
+    pub fn check_paged_plan(&self, event: &Event<'_>, plan: &PagedPlan, scope: Scope) -> Verdict {
+        event.count_check(Oracle::Undo);
+        plan.check(&event.model().model, scope).or_else(|text| event.violation(Oracle::Undo, text))
     }
 
     /// Checks that the action which an undo reports for one key agrees with the model's later changes of that key.
@@ -115,6 +162,22 @@ fn check_writes(
 mod tests {
     use super::*;
     use iosdb_core::Index;
+
+    #[test]
+    fn a_plan_must_cover_exactly_its_range() {
+        let mut model = StoreModel::default();
+        for line in ["put a 1", "put b 1", "put c 1"] {
+            model.write(Index(1), 0, &iosdb_store::text::parse_line(line).unwrap().1);
+        }
+        let scope = Scope { last: Revision(4), ..Scope::after(Revision(1), false) };
+        let check = |planned: &str| {
+            let planned_keys = planned.bytes().map(|key| vec![key]).collect();
+            PagedPlan { keys: Keys::Between(b"a", b"c"), planned_keys }.check(&model, scope)
+        };
+        assert_eq!(check("ab"), Ok(()));
+        assert!(check("a").unwrap_err().contains("overlooks"));
+        assert!(check("abc").unwrap_err().contains("outside its range"));
+    }
 
     #[test]
     fn wrong_writes_of_an_undo_are_reported() {

@@ -161,6 +161,16 @@ impl SimDisk {
         });
     }
 
+    /// Deletes a file, as a careless operator does. Returns false if the file does not exist, or if the disk has writes
+    /// that are not durable.
+    pub fn delete(&mut self, id: FileId) -> bool {
+        let count = self.files.len();
+        if !self.has_unsynced_writes() && self.in_flight().next().is_none() {
+            self.files.retain(|file| file.id != id);
+        }
+        self.files.len() < count
+    }
+
     /// The number that will be assigned to the next operation.
     pub fn next_operation_number(&self) -> u32 {
         self.operation_count + 1

@@ -12,6 +12,9 @@
 //!    corrupted from the acknowledgement on, even if a faulty node has not written the slot. A durable slot may be
 //!    corrupted at any time. Both the body and the slot of one record may be corrupted, also with zeros.
 //!
+//!    With lazy seals, the documentation promises to detect corruption in all records above a certain age. The oracle
+//!    `seal` requires a durable slot for each of them, so a node cannot shrink the budget by writing its slots late.
+//!
 //! 2. *A clean phase 1 quorum.* The stable members with a clean disk must contain a phase 1 quorum. Every phase 2
 //!    quorum intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the
 //!    liveness phase, and the other copies can be repaired from that copy.
@@ -72,7 +75,8 @@
 //!
 //! A whole log file may be corrupted whenever rule 2 allows it, even if records lack slots: the header is corrupted
 //! too, so the file cannot be mistaken for a shorter one. A snapshot may also be corrupted whenever rule 2 allows it:
-//! the identity file still refers to the snapshot, so the node knows what it has lost.
+//! the identity file still refers to the snapshot, so the node knows what it has lost. For the same reason, either kind
+//! of file may be deleted while the node is down.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) obeys only rules 1 and 5. The excess corruption is detectable, so
 //! nodes must still never serve wrong data, but they may refuse to start and the cluster may stall forever. Rule 2
@@ -652,7 +656,7 @@ pub(super) enum BitRotTarget {
     Forbidden,
     /// A range of bytes: the position of its record in the disk's `records`, the file, and offset and length.
     Bytes(Option<usize>, FileId, (u64, u64)),
-    /// Any bytes of this snapshot file after its header.
+    /// Any bytes of this snapshot file.
     Snapshot(FileId),
     /// The whole file.
     Segment(FileId),
@@ -660,7 +664,7 @@ pub(super) enum BitRotTarget {
 
 /// Size of a snapshot's header in bytes.
 pub(super) const SNAPSHOT_HEADER_BYTES: u64 = 4096;
-/// The number of bytes that one bit rot fault corrupts in a snapshot. These bytes always lie after the header.
+/// The number of bytes that one bit rot fault corrupts in a snapshot.
 pub(super) const SNAPSHOT_BIT_ROT_BYTES: u64 = 64;
 
 /// Adds the location of a journal record, or of its id slot, to `records`.

@@ -6,15 +6,19 @@ use crate::{
     oracles::Kind,
     outcome::Counter,
     scenario::{
-        Target,
+        NODES_MAX, Target,
         faults::{Change, Reconfigure, Settings},
     },
+    system_under_test::Random,
     world::{World, scheduled::Scheduled},
 };
 use iosdb_core::{
-    Configuration, Edit, Epoch, Membership, NodeId,
+    Addresses, Configuration, ConfiguredRole, Edit, Epoch, Membership, NodeId, Reservation,
     message::{Admin, ClientRequest},
 };
+
+/// Keeps the random choices of addresses independent of those of any client.
+const ADDRESS_STREAM: u8 = u8::MAX - 5;
 
 impl Fault for Change {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
@@ -44,12 +48,45 @@ impl World {
     /// epoch. Returns false if there is no such member, or if it is down or paused.
     fn request_settings(&mut self, target: Target, settings: &Settings) -> bool {
         let Some(membership) = self.membership_of(target) else { return false };
-        let mut change = iosdb_core::Change::of_settings(membership.in_force.epoch.next(), membership.in_force.draft);
+        let in_force = &membership.in_force;
+        let mut change = self
+            .generate_address_change(&membership)
+            .unwrap_or_else(|| iosdb_core::Change::of_settings(in_force.epoch.next(), in_force.draft.clone()));
         settings.apply(&mut change.draft);
         change.level = settings.level.unwrap_or(membership.level);
         self.outcome.counters.count(Counter::ChangesRequested);
         self.request_change(membership.node, change, false);
         true
+    }
+
+    /// With `varied_arguments`, most changes also give a member a new peer address and zone, or create or cancel the
+    /// reservation of a machine that never starts. The simulated network ignores peer addresses.
+    fn generate_address_change(&self, membership: &Membership) -> Option<iosdb_core::Change> {
+        if !self.scenario.workload.varies_arguments {
+            return None;
+        }
+        let epoch = membership.in_force.epoch.0;
+        let mut random = Random::new(self.choose, ADDRESS_STREAM, epoch as u32);
+        let addresses_of = |id: NodeId| Addresses {
+            peer: Some(format!("{id}.epoch{epoch}:1")),
+            zone: format!("zone{epoch}"),
+            ..Addresses::default()
+        };
+        let mut edit = Edit::default();
+        if random.one_in(2) {
+            let id = *random.pick(&membership.in_force.draft.members);
+            edit.moves.insert(id, addresses_of(id));
+        }
+        if random.one_in(2) {
+            let id = NodeId(NODES_MAX + random.below(2) as u8);
+            if membership.reservations.contains_key(&id) {
+                edit.remove.insert(id);
+            } else {
+                let role = *random.pick(&[ConfiguredRole::Voter, ConfiguredRole::Reader]);
+                edit.reserve.insert(id, Reservation { addresses: addresses_of(id), promotes: random.one_in(2), role });
+            }
+        }
+        membership.edited(&edit).ok()?
     }
 
     /// The target member's membership (its configuration and the disks that it knows), if the member is running and not
