@@ -58,9 +58,17 @@ pub fn backticked(text: &str) -> impl Iterator<Item = &str> {
 /// Whether a test exists. `test` is either the path of a file, or `path::name` for a test in that file.
 pub fn exists(tree: &Tree, test: &str) -> bool {
     match test.split_once("::") {
-        Some((path, name)) => tree.files.get(path).is_some_and(|text| text.contains(&format!("#[test]\nfn {name}()"))),
+        Some((path, name)) => tree.files.get(path).is_some_and(|text| has_test(text, name)),
         None => tree.files.contains_key(test),
     }
+}
+
+/// Whether `source` has a function with this name, and `#[test]` is one of its attributes.
+fn has_test(source: &str, name: &str) -> bool {
+    source.split_once(&format!("fn {name}()")).is_some_and(|(before, _)| {
+        let mut attributes = before.trim_end().lines().rev().map(str::trim).take_while(|line| line.starts_with("#["));
+        attributes.any(|attribute| attribute == "#[test]")
+    })
 }
 
 /// The scripts, scenarios and tests whose names begin with the number of a fault, as `(fault number, test)`.

@@ -233,6 +233,19 @@ fn a_mentioned_command_needs_its_subcommand_and_its_options() {
 }
 
 #[test]
+fn a_promise_needs_checks_that_exist_and_a_section_of_promises_needs_a_link() {
+    let problems = |row: &str| {
+        let page = format!("\n## Promises and their checks\n| promise | checks |\n| --- | --- |\n{row}\n");
+        let files = [(guarantees::PAGE, page.as_str()), ("docs/reference/faults.md", "## Full, or failing\n")];
+        guarantees::checked_guarantees(&Tree::synthetic(&files)).concat()
+    };
+    assert!(problems("| `setting` holds | trust |").contains("nothing checks"));
+    assert!(problems("| it holds | `gone` |").contains("`gone` is neither"));
+    assert!(problems("").contains("no link to the section \"Full, or failing\""));
+    assert_eq!(problems("[Full](../reference/faults.md#full-or-failing)"), "");
+}
+
+#[test]
 fn a_guarantee_needs_checks_that_exist() {
     let problems = |cell| {
         check(guarantees::checked_guarantees, guarantees::PAGE, &format!("\n## Guarantees\n| **A** | {cell} |\n"))
