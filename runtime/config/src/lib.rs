@@ -64,8 +64,8 @@ pub struct ClusterFile {
     pub history_revisions: Option<u64>,
     /// The storage quota in bytes. `None` means that the quota is derived from the memory budget.
     pub max_state_bytes: Option<u64>,
-    /// Whether `max_state_bytes` comes from etcd's flag `--quota-backend-bytes`. That flag only lowers the quota of each
-    /// feature level, whereas the setting also takes memory from other uses.
+    /// Whether `max_state_bytes` comes from etcd's flag `--quota-backend-bytes`. That flag only lowers the quota of
+    /// each feature level, whereas the setting also takes memory from other uses.
     pub is_quota_from_flag: bool,
     pub tls: TlsTable,
     pub admit_hosts: Option<Vec<String>>,

@@ -26,7 +26,7 @@ pub struct MemberStatus {
     /// Changes before this revision are compacted.
     pub oldest_revision: Revision,
     pub usage: Usage,
-    /// See [`Node::capacity_bytes`](iosdb_core::Node::capacity_bytes).
+    /// The bytes for the state and its history that the member announces at present.
     pub capacity_bytes: Option<u64>,
     pub auth: AuthStatus,
     pub storage: Storage,

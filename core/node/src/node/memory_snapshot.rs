@@ -196,7 +196,8 @@ impl<S: Service> Node<S> {
                 self.end_memory_snapshot(MemorySnapshotStage::Freeing);
             }
             MemorySnapshotStage::Freeing => {
-                if snapshot.blocks.as_mut().and_then(Vec::pop).is_none() {
+                let freed_block = snapshot.blocks.as_mut().and_then(Vec::pop);
+                if freed_block.is_none() {
                     self.memory_snapshot = None;
                 }
             }

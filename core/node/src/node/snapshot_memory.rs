@@ -25,8 +25,8 @@
 //! # Why it is safe
 //! - *Crashes.* Steps 2 and 3 write nothing. Until step 4, the identity lists the old snapshot, so a restart finds the
 //!   old snapshot with its log, and removes the new file.
-//! - *Votes.* Promises and acceptances depend only on the log, which stays as it is. The member also still sends its old
-//!   snapshot and its log to peers.
+//! - *Votes.* Promises and acceptances depend only on the log, which stays as it is. The member also still sends its
+//!   old snapshot and its log to peers.
 //! - *Competing leaders.* A member that drops its state stops being a candidate, and does not campaign until it has a
 //!   state again. Whoever leads meanwhile, the snapshot holds only chosen entries.
 //! - *Lost, repeated and reordered messages.* Steps 2 to 4 need no message, and the member ignores other offers during

@@ -1,8 +1,8 @@
 //! Lets a snapshot in progress iterate over the entries as they were when the snapshot began.
 //!
 //! The history already holds every entry that a later change has replaced or deleted, so the snapshot reads it like any
-//! read at a past revision, and a write pays nothing for a snapshot. Memory is needed only if such a change is compacted
-//! and freed before the snapshot has reached its key. The replaced entry is then *saved* here.
+//! read at a past revision, and a write pays nothing for a snapshot. Memory is needed only if such a change is
+//! compacted and freed before the snapshot has reached its key. The replaced entry is then *saved* here.
 //!
 //! A saved entry can be [returned early](EntryCapture::take_saved), out of the order of keys, to free its memory. No
 //! record of that is needed: all that the store still has of that key is newer than the snapshot, and is skipped.

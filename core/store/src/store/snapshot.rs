@@ -64,7 +64,7 @@ pub(super) struct SnapshotProgress {
     pub entries: EntryCapture,
     /// Whether the entries and changes that only this snapshot keeps in memory are written before all others.
     pub writes_saved_first: bool,
-    /// Overrides `writes_saved_first`.
+    /// Whether the entries must be written in the order of their keys, despite `writes_saved_first`.
     pub must_stay_ordered: bool,
     /// The sum of the hashes of the entries that have yet to be written.
     unwritten_sum: u64,

@@ -46,6 +46,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_rule_of_the_sizing_page_gives_enough_memory() {
+        for mebibytes in [10, 100, 500, 1000, 2000, 3000, 5000, 10_000, 50_000] {
+            let needed = ClusterFile::default().memory_needed(mebibytes * MIB) / MIB;
+            assert!(needed <= mebibytes * 23 / 10 + 256, "{mebibytes} MiB need {needed} MiB");
+        }
+    }
+
+    #[test]
     fn the_needed_sizes_hold_the_quota_and_one_mebibyte_less_does_not() {
         let file = ClusterFile::default();
         let quota_in_container = |limit| file.quota_with(ClusterFile::default_memory_budget(limit), None);

@@ -128,7 +128,7 @@ fn each_bug_is_found_and_shrunk() {
         let simulation = simulation(Some(bug));
         let failure = simulation.find(0..2000).unwrap_or_else(|| panic!("{bug:?} is not found"));
         assert_eq!(failure.violation.oracle, oracle, "{bug:?}: {}", failure.violation);
-        let shrunk = simulation.clone().shrinking_for(std::time::Duration::MAX).shrink(&failure.scenario).unwrap();
+        let shrunk = simulation.clone().shrinking_for(Duration::MAX).shrink(&failure.scenario).unwrap();
         assert!(shrunk.size.lines < shrunk.original_size.lines, "{bug:?}");
         assert!(simulation.explain(&shrunk.scenario).contains("What went wrong"));
     }
@@ -196,7 +196,7 @@ fn replies_are_checked_against_the_model_in_log_order() {
             write: Some(*position),
             log_time: iosdb_core::Time::ZERO,
         };
-        system_under_test.check(&calls, &executed.iter().map(step).collect::<Vec<_>>())
+        system_under_test.check(&calls, &executed.iter().map(step).collect::<Vec<_>>(), None)
     };
     let first_write = (1, 1, 0, 3, 1);
     let second_write = (2, 2, 1, 5, 3);

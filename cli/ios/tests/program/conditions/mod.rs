@@ -435,13 +435,17 @@ fn a_member_that_is_too_small_stops_no_writes() {
     let client = iosdb_client::Store::new(cluster.client_addresses(), Duration::from_secs(15)).unwrap();
     let write =
         |keys: std::ops::Range<u32>| keys.for_each(|key| _ = client.put(format!("{key}"), vec![0; 1 << 20]).unwrap());
-    write(0..38);
+    // The data is a little more than the small member has room for.
+    let small_file = iosdb_config::ClusterFile { memory: Some(128 << 20), ..Default::default() };
+    let capacity = small_file.reservations().unwrap().options.upgraded_capacity.unwrap();
+    let key_count = (capacity.service_bytes >> 20) as u32 + 2;
+    write(0..key_count);
     cluster.kill(small_member);
-    cluster.start_member_with_setup(small_member, "export IOS_NODE_MEMORY=224MiB");
+    cluster.start_member_with_setup(small_member, "export IOS_NODE_MEMORY=128MiB");
     eventually("the member is left out", || cluster.log(small_member).contains(&runbook_text("too-small")));
     assert_reported(&cluster, small_member, "too-small");
     assert_eq!(get(cluster.http_address(small_member), "/health").0, 503);
-    write(38..80);
+    write(key_count..80);
     assert_eq!(cluster.wait(small_member), Some(2));
     cluster.start_member(small_member);
     eventually("the member has caught up", || {

@@ -10,8 +10,8 @@
 //! While a follower waits for older batches or for a snapshot, it cannot execute the batches that it accepts, and so
 //! cannot evict them. It continues to vote, and *spills* those batches: they are kept only in the journal, and are read
 //! back when they can be executed. A restart reads all of them into memory, so they must fit into
-//! [`Options::catch_up_bytes`](crate::Options::catch_up_bytes). Beyond that limit, the follower stops accepting new batches, and fetches
-//! them later.
+//! [`Options::catch_up_bytes`](crate::Options::catch_up_bytes). Beyond that limit, the follower stops accepting new
+//! batches, and fetches them later.
 //!
 //! # Why it is safe
 //! A batch is evicted only if it is committed, executed and durable, so only peers still need it. Every decision about

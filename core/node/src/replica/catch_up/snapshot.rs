@@ -16,10 +16,10 @@
 //! # Why it is safe
 //! An offered snapshot is durable, and its state comes from applied entries, which are chosen. The received blocks go
 //! to a separate file, and build a separate state, or [one that takes the place of the old
-//! one](crate::node::snapshot_memory) if memory is short. The snapshot is installed only when every block is durable, the
-//! checksum and the state hash equal those offered, and the metadata is durable. Installing is one step, and it keeps
-//! the log entries above the snapshot. A crash before that step leaves a file that is never read; after a later crash,
-//! the node opens with the new snapshot. An older snapshot never replaces a newer state.
+//! one](crate::node::snapshot_memory) if memory is short. The snapshot is installed only when every block is durable,
+//! the checksum and the state hash equal those offered, and the metadata is durable. Installing is one step, and it
+//! keeps the log entries above the snapshot. A crash before that step leaves a file that is never read; after a later
+//! crash, the node opens with the new snapshot. An older snapshot never replaces a newer state.
 //!
 //! A snapshot does not contain the batches that it covers, so a leader cannot tell whether those batches are the ones
 //! that it proposed. A leader therefore stops leading before it learns anything from a snapshot (H1), and accepts a

@@ -273,8 +273,8 @@ impl Replica {
         }
     }
 
-    /// Schedules a start entry that raises the feature level of a new cluster, unless a member is known to have an older
-    /// version. Returns whether the window has to wait for that entry.
+    /// Schedules a start entry that raises the feature level of a new cluster, unless a member is known to have an
+    /// older version. Returns whether the window has to wait for that entry.
     pub fn schedule_first_level_raise(&mut self) -> bool {
         let members = self.member.paxos.configuration().quorums().members();
         let is_due = self.member.log().history().feature_level() < LARGE_CAPACITY_FEATURE_LEVEL
