@@ -34,7 +34,8 @@ pub struct Replicas {
     /// The first report of the feature level at each commit index.
     levels: BTreeMap<Index, u32>,
     /// The first membership that was reported in each epoch. A member may enter an epoch after its commit index has, so
-    /// the key also has the first index of the epoch that follows the commit index.
+    /// the key also has the first index of the epoch that follows the commit index, or the commit index itself if that
+    /// is an earlier epoch.
     memberships: BTreeMap<(Epoch, Index), Membership>,
     /// The first report of the voters' data directories in each epoch.
     disks: BTreeMap<Epoch, Vec<DataDirectoryId>>,
@@ -66,7 +67,10 @@ impl Replicas {
         if membership.bootstrapped.is_none() {
             return Ok(());
         }
-        let first = self.memberships.entry((epoch, epoch_start)).or_insert_with(|| membership.clone());
+        // A member whose log ends before its epoch reports what that part of the log says, so its commit index matters.
+        let is_log_behind = epoch_start < membership.in_force.first;
+        let position = if is_log_behind { membership.commit_index } else { epoch_start };
+        let first = self.memberships.entry((epoch, position)).or_insert_with(|| membership.clone());
         audit::compare("reservations", &membership.reservations, &first.reservations)?;
         audit::compare("bootstrap information", &membership.bootstrapped, &first.bootstrapped)?;
         audit::compare("first configuration", &membership.genesis, &first.genesis)?;
