@@ -46,9 +46,12 @@ pub(crate) fn remove_stored(data: &Path) {
     }
 }
 
+/// The queue of a thread's jobs, and its handle.
+type RunningThread<M> = (Sender<DigestJob<M>>, JoinHandle<()>);
+
 pub(crate) struct DigestThread<M> {
     /// `None` once the thread has been told to finish.
-    running: Mutex<Option<(Sender<DigestJob<M>>, JoinHandle<()>)>>,
+    running: Mutex<Option<RunningThread<M>>>,
     results: Mutex<Receiver<DigestResult>>,
 }
 

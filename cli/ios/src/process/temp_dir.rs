@@ -19,6 +19,17 @@ pub fn create(parent: &Path, name: &str) -> Result<PathBuf, CommandError> {
     Ok(directory.map_err(to_error)?.keep())
 }
 
+/// Creates a file without a name, for data that may not fit into memory. Unless `TMPDIR` is set, the file is in
+/// `/var/tmp` if possible, because `/tmp` is often held in memory.
+pub fn large_file() -> std::io::Result<std::fs::File> {
+    if std::env::var_os("TMPDIR").is_none()
+        && let Ok(file) = tempfile::tempfile_in("/var/tmp")
+    {
+        return Ok(file);
+    }
+    tempfile::tempfile()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -30,15 +41,4 @@ mod tests {
         assert!(created[0] != created[1] && created[1] != created[2] && created[0] != created[2], "{created:?}");
         assert!(create(&parent.path().join("missing"), "ios-test").is_err());
     }
-}
-
-/// Creates a file without a name, for data that may not fit into memory. Unless `TMPDIR` is set, the file is in
-/// `/var/tmp` if possible, because `/tmp` is often held in memory.
-pub fn large_file() -> std::io::Result<std::fs::File> {
-    if std::env::var_os("TMPDIR").is_none()
-        && let Ok(file) = tempfile::tempfile_in("/var/tmp")
-    {
-        return Ok(file);
-    }
-    tempfile::tempfile()
 }

@@ -13,7 +13,7 @@ use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
-use core::ops::Bound;
+use core::ops::{Bound, RangeBounds};
 use iosdb_core::{
     LeaseId, Nanos, Time,
     audit::{self, AuditResult},
@@ -72,7 +72,7 @@ pub(super) struct Leases {
 }
 
 /// The part of [`Leases::keys`] that holds the keys of `lease` from `first` on.
-fn key_range(lease: LeaseId, first: Key) -> (Bound<(LeaseId, Key)>, Bound<(LeaseId, Key)>) {
+fn key_range(lease: LeaseId, first: Key) -> impl RangeBounds<(LeaseId, Key)> {
     let next_lease = lease.0.checked_add(1).map(|id| (LeaseId(id), Key::new(b"")));
     (Bound::Included((lease, first)), next_lease.map_or(Bound::Unbounded, Bound::Excluded))
 }

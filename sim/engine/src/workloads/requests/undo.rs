@@ -112,7 +112,7 @@ fn generate_range(random: &mut Random, group: KeyGroup) -> Keys<'static> {
     let first = random.below(group.keys.len() as u64 - 1) as usize;
     let end = *random.pick(&group.keys[first + 1..]);
     match random.below(8) {
-        0 => Keys::One(*random.pick(group.keys)),
+        0 => Keys::One(random.pick::<&[u8]>(group.keys)),
         1..3 => Keys::Between(group.keys[first], end),
         3..5 => Keys::Between(group.keys[0], end),
         _ => group.starting_at(group.keys[first / 2]),

@@ -66,7 +66,7 @@ impl World {
             return None;
         }
         let epoch = membership.in_force.epoch.0;
-        let mut random = Random::new(self.choose, ADDRESS_STREAM, epoch as u32);
+        let mut random = Random::new(self.choose, ADDRESS_STREAM, epoch);
         let addresses_of = |id: NodeId| Addresses {
             peer: Some(format!("{id}.epoch{epoch}:1")),
             zone: format!("zone{epoch}"),
