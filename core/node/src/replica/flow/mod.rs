@@ -208,7 +208,8 @@ impl Replica {
     /// full, for example, the proposal waits for an acceptance.
     pub(super) fn next_proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
         let leader = self.member.paxos.leader()?;
-        if !self.member.paxos.has_recovered() || !window_has_capacity(&self.member, leader) {
+        if !self.member.paxos.has_recovered() || !window_has_capacity(&self.member, leader) || self.is_execution_blocked
+        {
             return None;
         }
         let batch_at =
