@@ -22,4 +22,5 @@ mod salvage;
 mod scrub;
 mod snapshot_memory;
 mod space;
+mod transfers;
 mod users;

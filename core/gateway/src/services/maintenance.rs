@@ -26,6 +26,8 @@ use iosdb_store::{
 
 /// Delay before a request to this member is retried.
 const RETRY_DELAY: Nanos = Nanos::millis(20);
+/// How long a transfer of leadership waits for a leader that is completing its election or a configuration change.
+const TRANSFER_RETRY_TIMEOUT: Nanos = Nanos::secs(3);
 /// Maximum bytes of snapshot data in one message. This is far below the 4 MiB that gRPC clients accept by default.
 const BLOB_BYTES_MAX: usize = 1 << 20;
 
@@ -70,11 +72,17 @@ pub async fn move_leader(call: &Call, transfer: MoveLeaderRequest) -> Result<Mov
     if call.with_member_status(|member| member.status.node == target && member.status.leader == Some(target)) {
         return Ok(MoveLeaderResponse::default());
     }
-    match call.request_cluster_change(Admin::Transfer { to: Some(target) }).await? {
-        ClientResponse::Done { .. } => Ok(MoveLeaderResponse::default()),
-        ClientResponse::Rejected { rejection: Rejection::NotLeader { .. }, .. } => Err(error::NOT_LEADER),
-        ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
-        _ => Err(error::UNEXPECTED_REPLY),
+    let deadline = call.now() + TRANSFER_RETRY_TIMEOUT;
+    loop {
+        match call.request_cluster_change(Admin::Transfer { to: Some(target) }).await? {
+            ClientResponse::Done { .. } => return Ok(MoveLeaderResponse::default()),
+            ClientResponse::Rejected { rejection: Rejection::NotReady, .. } if call.now() < deadline => {
+                call.sleep(RETRY_DELAY).await;
+            }
+            ClientResponse::Rejected { rejection: Rejection::NotLeader { .. }, .. } => return Err(error::NOT_LEADER),
+            ClientResponse::Rejected { rejection, .. } => return Err(rejection.into()),
+            _ => return Err(error::UNEXPECTED_REPLY),
+        }
     }
 }
 

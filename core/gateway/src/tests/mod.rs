@@ -296,6 +296,9 @@ impl World {
 
     fn handle_admin_request(&mut self, request: ClientRequest) -> ClientResponse {
         match request {
+            ClientRequest { tag, body: Body::Admin(Admin::Transfer { .. }), .. } if self.rejects_changes => {
+                ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::NotReady }
+            }
             ClientRequest { tag, body: Body::Admin(Admin::Transfer { to }), .. } => {
                 self.leader = to;
                 ClientResponse::Done { tag }

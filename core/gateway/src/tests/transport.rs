@@ -148,6 +148,21 @@ fn move_leader_transfers_to_a_member_id() {
 }
 
 #[test]
+fn move_leader_waits_for_a_leader_that_is_not_ready_yet() {
+    for (millis, failure) in [(500, None), (4000, Some(Code::Unavailable))] {
+        let mut world = World { rejects_changes: true, ..World::new() };
+        let mut call = world.open("/etcdserverpb.Maintenance/MoveLeader", &[]);
+        call.send(&MoveLeaderRequest { target_id: 3 });
+        world.run();
+        world.advance_time(Nanos::millis(millis));
+        world.rejects_changes = false;
+        world.advance_time(Nanos::millis(100));
+        assert_eq!(call.next::<MoveLeaderResponse>(&mut world).is_some(), failure.is_none());
+        assert_eq!(call.failure().map(|(code, _)| code), failure);
+    }
+}
+
+#[test]
 fn unsupported_methods_return_errors() {
     let mut world = World::new();
     let mut call = |path| world.call::<MemberAddResponse>(path, &MemberAddRequest::default()).unwrap_err();

@@ -448,7 +448,8 @@ pub enum Rejection {
         /// The leader, as far as this node knows.
         leader: Option<NodeId>,
     },
-    /// Not queued: the node is still starting.
+    /// Not queued: the node is still starting. In response to a transfer of leadership, it means that the leader is
+    /// still completing its election or a configuration change.
     NotReady,
     /// Not queued: too many requests are waiting.
     Overloaded {

@@ -289,6 +289,9 @@ fn eligible_successors(
 }
 
 /// Checks the successor that a client has requested, or picks the best one if `to` is `None`.
+///
+/// An obstacle that ends by itself in a moment yields [`Rejection::NotReady`], which clients retry. Otherwise a script
+/// that requests a transfer right after an election or a configuration change would fail at random.
 fn choose_successor(
     context: &StepContext,
     member: &Member,
@@ -300,11 +303,8 @@ fn choose_successor(
     if let Some(next) = leader.successor {
         return reject(format!("a transfer to {next} is under way"));
     }
-    if !member.paxos.has_recovered() {
-        return reject("the leader has only just been elected".to_string());
-    }
-    if member.paxos.epoch_boundary().is_some() {
-        return reject("the configuration is changing".to_string());
+    if !member.paxos.has_recovered() || member.paxos.epoch_boundary().is_some() {
+        return Err(Rejection::NotReady);
     }
     let mut eligible = eligible_successors(member, leader, replication, context.now);
     let responds = |to| replication.peers_by_latency(member, context.now).any(|(_, node)| node == to);
