@@ -281,10 +281,36 @@ impl Replica {
         if self.member.options.selects_members_by_latency() {
             flight.record_latency(context.now, &mut self.replication.latency, &self.member.options);
         }
+        let was_retransmitted = !flight.is_first_attempt();
         if self.member.options.explicit_commit {
             self.replication.unannounced_chosen.push((proposal.index, proposal.digest));
         }
         self.commit_chosen(context, chosen);
+        if was_retransmitted && self.member.paxos.is_leader() && !self.member.paxos.has_recovered() {
+            self.retransmit_next_recovered(context);
+        }
+    }
+
+    /// Called when a retransmission has succeeded during recovery. Retransmits the next late proposal in its place.
+    ///
+    /// The cluster serves nobody until a new leader has recovered, which may take a whole window of proposals. The
+    /// retry timer sends a few of them at a time, and goes on only when all of those are chosen. So on a link that
+    /// loses a few percent of its messages, the timer alone would need many seconds. Like TCP, this rule sends one
+    /// message for each that has arrived, so it does not lengthen the queue of a slow link. It applies at most once to
+    /// each proposal. It is safe, because a retransmission is only a duplicate of the original `Accept`.
+    fn retransmit_next_recovered(&mut self, context: &mut StepContext) {
+        let Replication { proposals, latency, .. } = &mut self.replication;
+        let member = &self.member;
+        let retry_timeout = latency.retry_timeout(&member.options);
+        let is_next = |flight: &&InFlightProposal| {
+            flight.is_first_attempt()
+                && flight.coordinator == member.id
+                && flight.is_late(member, context.now, retry_timeout)
+        };
+        let next_index = proposals.unchosen().find(is_next).map(InFlightProposal::index);
+        if let Some(flight) = next_index.and_then(|index| proposals.get_mut(index)) {
+            flight.retransmit(context, member, latency, member.paxos.advertised_commit_index());
+        }
     }
 
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs

@@ -83,7 +83,7 @@ impl InFlightProposal {
         self.tally.proposal().index
     }
 
-    fn is_first_attempt(&self) -> bool {
+    pub(super) fn is_first_attempt(&self) -> bool {
         self.retransmissions == 0 && self.late_delegates.is_empty()
     }
 
