@@ -171,6 +171,21 @@ pub(super) fn make_snapshots_short_of_memory(rng: &mut Sampler, scenario: &mut S
     }
 }
 
+/// Lowers the store's limits on sizes. The requests of the workloads still fit, and an inspection then sends requests
+/// on both sides of each limit.
+pub(super) fn lower_size_limits(rng: &mut Sampler, scenario: &mut Scenario) {
+    let workload_value_bytes = u64::from(scenario.workload.value);
+    let limits = &mut scenario.cluster.size_limits;
+    limits.key_bytes = rng.log_uniform(1 << 10, 4 << 10) as usize;
+    limits.value_bytes = (workload_value_bytes + rng.log_uniform(4 << 10, 8 << 10)) as usize;
+    limits.request_bytes = 8 * limits.value_bytes + rng.range(0, 4 << 10) as usize;
+    if rng.coin() {
+        limits.compacted_bytes = rng.log_uniform(1, 8 << 10);
+    }
+    let node = Target::Node(*rng.pick(&scenario.cluster.initial_members()));
+    add(scenario, rng.uniform_nanos(scenario.run.0 / 4, scenario.run.0), Inspect { node });
+}
+
 /// Clients crash until their abandoned sessions fill the session table, and keep out other clients and the gateways.
 fn abandon_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
     let first = rng.uniform_nanos(scenario.run.0 / 8, scenario.run.0 / 2);

@@ -72,6 +72,8 @@ const DEFAULT_SETTINGS_ONE_IN: u64 = 12;
 const OVERLOAD_ONE_IN: u64 = 10;
 /// One seed out of this many is slow for its whole run.
 const SLOW_ONE_IN: u64 = 80;
+/// In one seed out of this many of the profile `service`, clients only poll while a lease runs out.
+const POLLING_ONE_IN: u64 = 150;
 /// One seed out of this many of the profiles `protocol` and `service` has roles.
 const ROLES_ONE_IN: u64 = 4;
 
@@ -111,6 +113,9 @@ fn scenario_without_roles(registry: &Registry, profile: Profile, seed: u64) -> S
         }
         Profile::Service if Sampler::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
             slow::slow_scenario(&mut rng, seed)
+        }
+        Profile::Service if Sampler::substream(seed, Substream::Polling).one_in(POLLING_ONE_IN) => {
+            setups::polling_scenario(&mut rng, seed)
         }
         Profile::Lifecycle => lifecycle::lifecycle_scenario(&mut rng, seed),
         Profile::Long => long::long_scenario(&mut rng, seed),
@@ -185,6 +190,10 @@ fn swarm_or_overload(registry: &Registry, rng: &mut Sampler, seed: u64, needs_lo
     let memory_rng = &mut Sampler::substream(seed, Substream::SnapshotMemory);
     if !has_load && !has_default_settings(seed) && memory_rng.one_in(5) {
         lowered_limits::make_snapshots_short_of_memory(memory_rng, &mut scenario);
+    }
+    let sizes_rng = &mut Sampler::substream(seed, Substream::SizeLimits);
+    if !has_load && !has_default_settings(seed) && sizes_rng.one_in(4) {
+        lowered_limits::lower_size_limits(sizes_rng, &mut scenario);
     }
     if has_load && !is_overloaded {
         add_burst(&mut substream, &mut scenario);
@@ -772,6 +781,8 @@ pub(super) mod tests {
         "archive_faults=on",
         "alarms=on",
         "quota_bytes=",
+        "key_bytes=",
+        "compacted_bytes=",
         "close c",
         "observers=",
         "claim_faults=on",

@@ -96,6 +96,10 @@ pub(crate) enum Substream {
     Setups,
     /// Whether members have too little memory for a second copy of their state.
     SnapshotMemory = 140,
+    /// Whether the store has low limits on the sizes of requests.
+    SizeLimits,
+    /// Whether clients only poll while a lease runs out.
+    Polling,
 }
 
 /// Samples integers from one random sequence.

@@ -6,7 +6,7 @@ use super::{
     sampler::{Sampler, Substream},
 };
 use crate::scenario::{
-    Scenario, Target,
+    Action, Cluster, Command, Percent, Scenario, Target, Workload,
     faults::{Change, Crash, CrashKind, Downgrade, Inspect, Settings, Stop},
 };
 use iosdb_core::{Limits, Nanos, SYNTHETIC_FEATURE_LEVEL};
@@ -38,4 +38,28 @@ pub(super) fn repeat_write_of_forgotten_session(scenario: &mut Scenario) {
         let at = rng.uniform_nanos(scenario.run.0 * 3 / 4, scenario.run.0);
         add(scenario, at, Inspect { node: Target::Leader });
     }
+}
+
+/// Clients read more often than the leader sends heartbeats, and write nothing. Meanwhile a lease is abandoned. Only
+/// the leader's own timers can then advance log time, and the lease must expire nevertheless.
+///
+/// The leader is several seconds old and the TTL is long, because otherwise the leader's first ticks would be enough.
+pub(super) fn polling_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
+    let nodes = *rng.pick(&[1, 3, 3]);
+    let cluster = Cluster { nodes, clients: 1, session_ttl: Nanos::secs(60), ..Cluster::default() };
+    let granted_at = Nanos::millis(rng.range(2000, 3000));
+    let ttl = Nanos::millis(rng.range(3000, 4000));
+    let run = granted_at + ttl + cluster.options.election_timeout.times(4);
+    let think_time = Nanos::millis(cluster.options.heartbeat.0 / 1_000_000 * rng.range(4, 8) / 10);
+    let workload = Workload {
+        ops: (run.0 / think_time.0) as u32,
+        reads: Percent(100),
+        think_time: (think_time, think_time),
+        in_flight: 1,
+        ..Workload::default()
+    };
+    let mut scenario = Scenario { cluster, workload, seed, run, ..Scenario::default() };
+    let command = Command::parse(&format!("lease grant {ttl}")).expect("the command is valid");
+    add(&mut scenario, granted_at.0, Action::Client { client: 0, command, expect: None });
+    scenario
 }

@@ -2,7 +2,7 @@
 
 use super::{
     CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, NodeSelector,
-    Override, QUEUE_MAX, Scenario, Trigger,
+    Override, QUEUE_MAX, Scenario, SizeLimits, Trigger,
 };
 use iosdb_core::{
     Configuration, ConfigurationError, ConfigurationSpec, Nanos, NodeId, NodeSet, QuorumError, QuorumSpec, Time,
@@ -32,6 +32,8 @@ pub const KEYS_MAX: u32 = 1 << 16;
 pub const REPETITIONS_MAX: u32 = 1000;
 /// The valid range of a bandwidth or throughput limit, in bytes per second.
 const RATES: std::ops::RangeInclusive<u64> = 1000..=1 << 40;
+/// The valid range of the store's limits on the sizes of keys, values and requests, in bytes.
+const SIZE_LIMITS: std::ops::RangeInclusive<usize> = 1024..=2 << 20;
 /// The largest rate error of a clock (how much it runs fast or slow), in parts per million.
 pub const SKEW_PPM_MAX: i32 = 100_000;
 /// The largest rate error of a clock in a scenario with the directive `unsafe`. A clock must still advance.
@@ -166,6 +168,12 @@ fn check_cluster(cluster: &Cluster) -> Result<(), String> {
     require(cluster.options.journal.segment_bytes <= 64 << 20, || {
         "segment_bytes: at most 67108864, because simulated disks are in memory".into()
     })?;
+    // An inspection builds requests of these sizes.
+    let SizeLimits { key_bytes, value_bytes, request_bytes, .. } = cluster.size_limits;
+    for (name, bytes) in [("key_bytes", key_bytes), ("value_bytes", value_bytes), ("request_bytes", request_bytes)] {
+        require(SIZE_LIMITS.contains(&bytes), || format!("{name}={bytes} is not within {SIZE_LIMITS:?}"))?;
+    }
+    require(key_bytes < request_bytes / 2, || "key_bytes must be less than half of request_bytes".into())?;
     require(cluster.client_retry > Nanos::ZERO, || "client_retry must be longer than zero".into())?;
     let backoff_max = cluster.client_options().backoff_max;
     require((Nanos(1)..=backoff_max).contains(&cluster.client_backoff), || {

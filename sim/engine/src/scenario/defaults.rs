@@ -1,6 +1,6 @@
 //! The default settings of a scenario, which are those of a real member and a real client.
 
-use super::{Cluster, GatewayLimits, NODES_MAX, Reach, Retention};
+use super::{Cluster, GatewayLimits, NODES_MAX, Reach, Retention, SizeLimits};
 use iosdb_core::{
     ConfigurationSpec, ConfiguredRole, JournalOptions, Nanos, Options, Participant, backup::RestoredLeases,
     client::ClientOptions,
@@ -34,6 +34,7 @@ impl Default for Cluster {
             upgraded_capacities: false,
             is_varied: false,
             options: Options { journal, ..Options::default() },
+            size_limits: SizeLimits::default(),
             store_limits: WorkLimits::DEFAULT,
             gateway_limits: GatewayLimits::default(),
             retention: Retention::default(),
@@ -88,7 +89,7 @@ impl Cluster {
         let Self { quorum, window, lease, session_ttl, history_bytes, .. } = Self::default();
         let JournalOptions { segment_bytes, segment_records, .. } = self.options.journal;
         let journal = JournalOptions { segment_bytes, segment_records, ..JournalOptions::default() };
-        let Self { quota_bytes, store_limits, gateway_limits, retention, .. } = Self::default();
+        let Self { quota_bytes, size_limits, store_limits, gateway_limits, retention, .. } = Self::default();
         Self {
             quorum,
             window,
@@ -96,6 +97,7 @@ impl Cluster {
             session_ttl,
             history_bytes,
             quota_bytes,
+            size_limits,
             store_limits,
             gateway_limits,
             retention,

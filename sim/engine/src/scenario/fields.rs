@@ -312,6 +312,10 @@ record! { Cluster {
     "debt_work" => options.limits.debt_work;
     "ended_sessions" => options.limits.ended_sessions;
     "large_snapshot_bytes" => options.limits.large_snapshot_bytes;
+    "key_bytes" => size_limits.key_bytes;
+    "value_bytes" => size_limits.value_bytes;
+    "request_bytes" => size_limits.request_bytes;
+    "compacted_bytes" => size_limits.compacted_bytes;
     "reply_bytes" => store_limits.reply_bytes;
     "range_keys" => store_limits.range_keys;
     "request_keys" => store_limits.request_keys;

@@ -44,6 +44,7 @@ pub mod parse;
 pub mod plan;
 mod print;
 mod sites;
+mod size_limits;
 pub mod tokens;
 
 pub use argument::{ClientId, FaultDuration, Flap, Target};
@@ -58,6 +59,7 @@ pub use order::{Order, RankedBy};
 pub use parse::ParseError;
 pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};
 pub use sites::Sites;
+pub use size_limits::SizeLimits;
 
 use crate::oracle::Oracle;
 use iosdb_core::{Lease, MEMBERS_MAX, Nanos, NodeId, Options, QuorumSpec, client::ClientOptions};
@@ -204,6 +206,8 @@ pub struct Cluster {
     pub is_varied: bool,
     /// The local settings of every member, unless they are varied.
     pub options: Options,
+    /// The store's limits on the sizes of keys, values and requests.
+    pub size_limits: SizeLimits,
     /// The limits on the work of the store, such as the size of a reply.
     pub store_limits: WorkLimits,
     /// The limits of every member's gateway.

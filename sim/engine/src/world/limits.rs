@@ -21,10 +21,7 @@ use iosdb_store::Store;
 impl World {
     /// The initial state of the replicated service, before any command is executed.
     pub(super) fn empty_service(&self) -> AnyService {
-        // To test the limit on key length, the simulated operator sends a longer key (see `inspection_requests`).
-        let key_bytes_max = 4 << 10;
-        let quota_bytes = self.scenario.cluster.quota_bytes;
-        let limits = iosdb_store::Limits { key_bytes_max, quota_bytes, ..Default::default() };
+        let limits = self.scenario.cluster.size_limits.with_quota(self.scenario.cluster.quota_bytes);
         let store = || Store::with_work_limits(limits, self.scenario.cluster.store_limits);
         self.system_under_test.as_ref().map_or_else(|| AnyService::Store(store()), |system| system.service.clone())
     }

@@ -243,12 +243,14 @@ impl EtcdCheck {
         failure.check()
     }
 
-    /// Whether the changes from the revision `first` on exceed the `history_bytes` of some epoch.
+    /// Whether the changes from the revision `first` on exceed the `history_bytes` of some epoch, or the amount of
+    /// compacted history that members keep.
     fn has_history_overflowed(&self, event: &Event<'_>, first: i64) -> bool {
         let changes = event.model().model.changes_in(Revision(first.cast_unsigned()), Revision(u64::MAX));
         let bytes: u64 = changes.iter().map(Change::history_bytes).sum();
         let configurations = event.scenario.configurations().expect("the scenario has been checked");
-        configurations.iter().any(|configuration| configuration.history_bytes() < bytes)
+        event.scenario.cluster.size_limits.compacted_bytes < bytes
+            || configurations.iter().any(|configuration| configuration.history_bytes() < bytes)
     }
 
     pub(super) fn check_compaction(

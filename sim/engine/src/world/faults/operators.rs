@@ -6,7 +6,7 @@ use crate::{
     oracle::Oracle,
     oracles::Kind,
     outcome::Counter,
-    scenario::faults::Inspect,
+    scenario::{SizeLimits, faults::Inspect},
     world::{World, client::OperationRecord, client_driver::OPERATOR_CONNECTION, workload::WorldEvent},
 };
 use bytes::Bytes;
@@ -15,12 +15,14 @@ use iosdb_core::{
     Index, Input, Nanos, NodeId, Sequence, SessionId,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Rejection, RequestKey},
 };
-use iosdb_store::Operation;
+use iosdb_store::{Operation, encode_list};
 
 /// The tag (request id) that all requests for a leadership transfer use.
 pub(super) const TRANSFER_TAG: u64 = 0;
-/// A key that is longer than any store accepts.
-const LONG_KEY: [u8; 8 << 10] = [b'k'; 8 << 10];
+/// The tag of a read whose key is exactly as long as the limit allows.
+const LONGEST_KEY_TAG: u64 = 14;
+/// A session id that is never used, because sessions are registered at index 1 or later.
+const UNUSED_SESSION: SessionId = SessionId { index: Index::ZERO, position: 0 };
 
 impl Fault for Inspect {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
@@ -29,7 +31,14 @@ impl Fault for Inspect {
             return false;
         }
         world.outcome.counters.count(Counter::Inspections);
-        for request in inspection_requests().into_iter().chain(world.duplicate_writes()) {
+        let limits = world.scenario.cluster.size_limits;
+        let mut requests = inspection_requests(limits);
+        // With the default limits, these requests would have megabytes.
+        if limits != SizeLimits::default() {
+            requests.extend(requests_at_size_limits(limits));
+        }
+        requests.extend(world.duplicate_writes());
+        for request in requests {
             world.send_operator_request(occurrence.node(), request);
         }
         world.notify_workloads(WorldEvent::Inspected(occurrence.node()));
@@ -39,10 +48,9 @@ impl Fault for Inspect {
 
 /// Builds the requests of an inspection: queries about the member, and invalid requests. Their tags (request ids)
 /// differ from the tags of leadership transfers and configuration changes.
-fn inspection_requests() -> Vec<ClientRequest> {
-    // Sessions are registered at index 1 or later, so this id is unused.
-    let session = SessionId { index: Index::ZERO, position: 0 };
-    let long_key_read = iosdb_store::encode(&[Operation::get(&LONG_KEY)]).expect("the request is not empty");
+fn inspection_requests(limits: SizeLimits) -> Vec<ClientRequest> {
+    let session = UNUSED_SESSION;
+    let long_key_read = encode_list(&[Operation::get(&vec![b'k'; limits.key_bytes + 1])]).into();
     vec![
         ClientRequest::new(1, Body::Hello),
         ClientRequest::new(2, Admin::Status),
@@ -54,6 +62,25 @@ fn inspection_requests() -> Vec<ClientRequest> {
         ClientRequest::new(6, Body::Close { session }),
         ClientRequest::new(7, Body::Read { mode: ReadMode::Leader, payload: Bytes::from_static(b"nonsense") }),
         ClientRequest::new(8, Body::Read { mode: ReadMode::Leader, payload: long_key_read }),
+    ]
+}
+
+/// Builds a read of the longest valid key, a read that is too long as a whole, and a write whose value is too long.
+fn requests_at_size_limits(limits: SizeLimits) -> [ClientRequest; 3] {
+    let read = |tag, payload| ClientRequest::new(tag, Body::Read { mode: ReadMode::Stale, payload });
+    let longest_key = vec![b'k'; limits.key_bytes];
+    let reads = vec![Operation::get(&longest_key); limits.request_bytes / limits.key_bytes + 1];
+    let long_write = Body::Write {
+        session: UNUSED_SESSION,
+        sequence: Sequence(1),
+        acked: Sequence(0),
+        timeout: Nanos::FOREVER,
+        payload: encode_list(&[Operation::put(b"k", &vec![b'v'; limits.value_bytes + 1])]).into(),
+    };
+    [
+        read(LONGEST_KEY_TAG, encode_list(&[Operation::get(&longest_key)]).into()),
+        read(15, encode_list(&reads).into()),
+        ClientRequest::new(0, long_write),
     ]
 }
 
@@ -73,11 +100,23 @@ impl World {
     }
 
     /// Handles a response to the operator: records the outcome of a leadership transfer, or continues a backup. All of
-    /// the operator's reads are invalid, so a read result is a violation.
+    /// the operator's reads but one are invalid, so a read result is a violation.
     pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
         let point = match response {
             // A service other than the store might accept the read.
             ClientResponse::Read { .. } if self.system_under_test.is_some() => return,
+            ClientResponse::Read { tag: LONGEST_KEY_TAG, .. } => return,
+            ClientResponse::Rejected {
+                request: RequestKey::Tag(LONGEST_KEY_TAG),
+                rejection: Rejection::TooLarge { .. },
+            } => return self.report_violation(Oracle::Read, format!("{node} rejects a key that is within the limit")),
+            // A member checks the size of a write before it proposes it, and the session only when it executes it.
+            ClientResponse::Rejected {
+                request: RequestKey::Write(UNUSED_SESSION, _),
+                rejection: Rejection::Expired,
+            } if self.system_under_test.is_none() => {
+                return self.report_violation(Oracle::Model, format!("{node} admits a value that exceeds the limit"));
+            }
             ClientResponse::Read { .. } => {
                 return self.report_violation(Oracle::Read, format!("{node} evaluates an invalid read"));
             }
