@@ -23,6 +23,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The text of an error may quote its input, so it is cut after this many characters.
 const ERROR_CHARS_MAX: usize = 300;
 
+/// How the errors about lost data begin.
+pub(crate) const UNKNOWN_FIELD: &str = "unknown field";
+pub(crate) const LOST_VALUE: &str = "the type loses or changes a value";
+/// If these bytes follow a value, [`decode`] accepts a loss of data. They are never stored.
+pub(crate) const ALLOW_LOSS: &[u8] = b"\xffallow loss";
+
 // The first bytes of some CBOR items (RFC 8949, section 3.3). `BREAK` closes a container of indefinite length.
 const FALSE: u8 = 0xf4;
 const NULL: u8 = 0xf6;
@@ -61,27 +67,32 @@ pub fn encode(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecEr
 /// collection. So an older binary can read a type with an added field, until that field is used. No
 /// other value may be lost either, as when a `Vec` with duplicates is read as a set.
 pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    decode_without_loss(bytes, usize::MAX, find_lost_data)
+    decode_without_loss(bytes, usize::MAX, Some(ALLOW_LOSS), find_lost_data)
 }
 
 /// Like [`decode`], but rejects a value that is nested more than `levels` deep, which could overflow the stack. It
 /// checks only for dropped fields, because a stricter check could reject a command that is already in the log.
 pub(crate) fn decode_nested<T: Serialize + DeserializeOwned>(bytes: &[u8], levels: usize) -> Result<T, CodecError> {
-    decode_without_loss(bytes, levels, find_dropped_field)
+    decode_without_loss(bytes, levels, None, find_dropped_field)
 }
 
 /// `find_loss` gets `bytes` and the encoding of the decoded value, if they differ. The crate `serde_ignored` would
-/// avoid the second encoding, but it cannot read a map whose keys are tuples or structs.
+/// avoid the second encoding, but it cannot read a map whose keys are tuples or structs. The check is skipped if the
+/// value is followed by `waiver`.
 fn decode_without_loss<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     levels: usize,
+    waiver: Option<&[u8]>,
     find_loss: fn(&[u8], &[u8]) -> Option<String>,
 ) -> Result<T, CodecError> {
     let mut input = Deserializer::new(Reader { bytes, levels });
-    let reason = match T::deserialize(&mut input) {
+    let decoded = T::deserialize(&mut input);
+    let rest = input.into_inner().bytes;
+    let reason = match decoded {
         Err(DecodeError::Custom(message)) => message.into(),
         Err(DecodeError::Core(error)) => format!("the data is of another type ({error})"),
-        Ok(_) if !input.into_inner().bytes.is_empty() => "more data follows the value".into(),
+        Ok(value) if Some(rest) == waiver => return Ok(value),
+        Ok(_) if !rest.is_empty() => "more data follows the value".into(),
         Ok(value) => {
             let mut reencoded = Vec::with_capacity(bytes.len());
             encode(&value, &mut reencoded)?;
@@ -134,12 +145,12 @@ fn find_lost_data(bytes: &[u8], reencoded: &[u8]) -> Option<String> {
         match counts.get_mut(&scalar.hash()) {
             Some(count @ 1..) => *count -= 1,
             _ if scalar.is_key && scalar.is_text() => {
-                return Some(format!("unknown field `{}`", String::from_utf8_lossy(scalar.bytes)));
+                return Some(format!("{UNKNOWN_FIELD} `{}`", String::from_utf8_lossy(scalar.bytes)));
             }
-            _ if scalar.outer_field.is_empty() => return Some("the type loses or changes a value".into()),
+            _ if scalar.outer_field.is_empty() => return Some(LOST_VALUE.into()),
             _ => {
                 let field = String::from_utf8_lossy(scalar.outer_field);
-                return Some(format!("the type loses or changes a value in the field `{field}`"));
+                return Some(format!("{LOST_VALUE} in the field `{field}`"));
             }
         }
     }
@@ -155,7 +166,7 @@ fn find_dropped_field(bytes: &[u8], reencoded: &[u8]) -> Option<String> {
     let mut take_occurrence =
         |text| counts.get_mut(text).filter(|count| **count > 0).map(|count| *count -= 1).is_some();
     let dropped = non_empty_texts(bytes).find(|text| !take_occurrence(text.bytes))?;
-    Some(format!("unknown field `{}`", String::from_utf8_lossy(dropped.bytes)))
+    Some(format!("{UNKNOWN_FIELD} `{}`", String::from_utf8_lossy(dropped.bytes)))
 }
 
 /// An item of CBOR that contains no other item. A text string is the name of a field or a variant, or a value.

@@ -8,11 +8,14 @@
 //!   field is used. These are the fields that [`decode`](crate::decode) lets the older binary drop.
 //! - **What the encoding does not store**: the names of types, the width of numbers, newtypes, and `Some`.
 //!
+//! A new version of a type may also add a field whose default is not empty. So binaries of different versions compare
+//! only the [parts](Summary::parts) of the state in which both use the same fields.
+//!
 //! Members of consecutive releases compare these hashes. So a change of the hash function needs a new message.
 
 use crate::codec::CodecError;
 use alloc::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     format,
     string::{String, ToString},
     vec,
@@ -25,6 +28,12 @@ use xxhash_rust::xxh3::xxh3_64;
 /// How many fields get a hash of their own, and how long their paths may be. The others count only in the total.
 const FIELDS_MAX: usize = 48;
 const PATH_BYTES_MAX: usize = 64;
+/// How many fields get an entry in [`Summary::parts`].
+const PARTS_MAX: usize = 128;
+/// How many different places of fields a pass remembers. A recursive type has no fixed number of them.
+const PLACES_MAX: usize = 1024;
+/// The place of the whole state. See [`Hasher::place`].
+const ROOT_PLACE: u64 = 1;
 /// The dimensions of [`Summary::key_buckets`].
 const ROWS: usize = 4;
 const BUCKETS_PER_ROW: usize = 64;
@@ -42,8 +51,12 @@ pub(crate) struct Summary {
     pub size: u64,
     /// The hash of each field that is not empty and not inside a collection, by its path, such as `.accounts.open`.
     fields: BTreeMap<String, u64>,
-    /// Each entry of a map in such a field is added to one bucket in each row, which is chosen by its key. So if a few
-    /// entries differ between two states, they are those whose buckets all differ.
+    /// The hashes of the whole state, and of each field that is not inside a collection. The key of a part depends on
+    /// its place, and on the set of non-empty fields anywhere inside it. So adding such a field changes the keys of the
+    /// parts around it, and leaves the other parts comparable.
+    pub parts: BTreeMap<u64, u64>,
+    /// Each entry of a map in one of the `fields` is added to one bucket in each row, which is chosen by its key. So if
+    /// a few entries differ between two states, they are those whose buckets all differ.
     key_buckets: Vec<u16>,
 }
 
@@ -94,15 +107,49 @@ struct Pass {
     /// In a search for the keys that differ: whether each bucket differs.
     differing_buckets: Option<Vec<bool>>,
     suspects: Vec<String>,
+    /// The places of the non-empty fields so far.
+    field_places: BTreeSet<u64>,
+    shape: Shape,
+}
+
+/// Sums up [`Pass::field_places`]. The change during the visit of a value identifies the set of fields inside it.
+#[derive(Clone, Copy, Default)]
+struct Shape {
+    sum_of_places: u64,
+    /// How often a place was not remembered, because there were too many.
+    overflow_count: u64,
 }
 
 impl Pass {
     fn over(state: &impl Serialize, differing_buckets: Option<Vec<bool>>) -> Result<Self, CodecError> {
         let mut pass = Self { differing_buckets, ..Self::default() };
         pass.summary.key_buckets = vec![0; ROWS * BUCKETS_PER_ROW];
-        let root = state.serialize(Hasher { pass: &mut pass, has_path: true });
-        pass.summary.hash = root.map_err(|error| CodecError(error.to_string()))?.hash;
+        let root = state.serialize(Hasher { pass: &mut pass, has_path: true, place: ROOT_PLACE });
+        let root = root.map_err(|error| CodecError(error.to_string()))?;
+        pass.summary.hash = root.hash;
+        pass.add_part(ROOT_PLACE, Shape::default(), root);
         Ok(pass)
+    }
+
+    #[inline]
+    fn add_field_place(&mut self, place: u64) {
+        if self.field_places.contains(&place) {
+            return;
+        }
+        if self.field_places.len() < PLACES_MAX {
+            self.field_places.insert(place);
+            self.shape.sum_of_places = self.shape.sum_of_places.wrapping_add(place);
+        } else {
+            self.shape.overflow_count += 1;
+        }
+    }
+
+    /// Adds the value that has just been visited to [`Summary::parts`], unless its set of fields is not known.
+    fn add_part(&mut self, place: u64, shape_before: Shape, value: Hashed) {
+        if self.shape.overflow_count == shape_before.overflow_count {
+            let key = combine(place, self.shape.sum_of_places.wrapping_sub(shape_before.sum_of_places));
+            self.summary.parts.insert(key, if value.is_empty { 0 } else { value.hash });
+        }
     }
 
     /// Adds the entry of a map to its buckets.
@@ -168,6 +215,9 @@ struct Hasher<'p> {
     pass: &'p mut Pass,
     /// Whether only fields of structs lead to the value, and no collection.
     has_path: bool,
+    /// A hash of the fields, variants and positions in tuples that lead to the value. All elements of a collection have
+    /// the same place.
+    place: u64,
 }
 
 impl<'p> Hasher<'p> {
@@ -191,8 +241,20 @@ impl<'p> Hasher<'p> {
         if matches!(kind, Kind::Sequence | Kind::Map) {
             self.pass.summary.size += COLLECTION_BYTES;
         }
-        let Self { pass, has_path } = self;
-        Ok(Compound { pass, has_path, kind, variant, hash: 0, is_empty: true, key_hash: 0, key_text: String::new() })
+        let Self { pass, has_path, place } = self;
+        let place = variant.map_or(place, |variant| place_in_variant(place, variant));
+        Ok(Compound {
+            pass,
+            has_path,
+            place,
+            tuple_length: 0,
+            kind,
+            variant,
+            hash: 0,
+            is_empty: true,
+            key_hash: 0,
+            key_text: String::new(),
+        })
     }
 }
 
@@ -200,6 +262,9 @@ impl<'p> Hasher<'p> {
 struct Compound<'p> {
     pass: &'p mut Pass,
     has_path: bool,
+    place: u64,
+    /// In a tuple, the number of elements so far.
+    tuple_length: u64,
     kind: Kind,
     variant: Option<Name>,
     hash: u64,
@@ -211,8 +276,8 @@ struct Compound<'p> {
 
 impl Compound<'_> {
     #[inline]
-    fn hash_inner<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Hashed, Error> {
-        value.serialize(Hasher { pass: self.pass, has_path: false })
+    fn hash_inner<T: Serialize + ?Sized>(&mut self, place: u64, value: &T) -> Result<Hashed, Error> {
+        value.serialize(Hasher { pass: self.pass, has_path: false, place })
     }
 
     #[inline]
@@ -224,7 +289,9 @@ impl Compound<'_> {
     #[inline]
     fn add_to_tuple<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         // The elements have no names, so the maps among them share the path of the tuple.
-        let element = value.serialize(Hasher { pass: self.pass, has_path: self.has_path })?;
+        let place = combine(self.place, self.tuple_length);
+        let element = value.serialize(Hasher { pass: self.pass, has_path: self.has_path, place })?;
+        self.tuple_length += 1;
         self.hash = combine(self.hash, element.hash);
         self.is_empty = false;
         Ok(())
@@ -232,18 +299,30 @@ impl Compound<'_> {
 
     #[inline]
     fn add_field<T: Serialize + ?Sized>(&mut self, name: &str, name_hash: u64, value: &T) -> Result<(), Error> {
-        let field = if self.has_path { self.hash_field_with_path(name, value)? } else { self.hash_inner(value)? };
+        let place = combine(self.place, name_hash);
+        let field =
+            if self.has_path { self.hash_field_with_path(name, place, value)? } else { self.hash_inner(place, value)? };
         if !field.is_empty {
+            self.pass.add_field_place(place);
             self.add(combine(name_hash, field.hash));
         }
         Ok(())
     }
 
-    fn hash_field_with_path<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<Hashed, Error> {
+    fn hash_field_with_path<T: Serialize + ?Sized>(
+        &mut self,
+        name: &str,
+        place: u64,
+        value: &T,
+    ) -> Result<Hashed, Error> {
         let outer_length = self.pass.path.len();
         self.pass.path.extend([".", name]);
         let has_path = self.pass.path.len() <= PATH_BYTES_MAX;
-        let field = value.serialize(Hasher { pass: self.pass, has_path })?;
+        let shape_before = self.pass.shape;
+        let field = value.serialize(Hasher { pass: self.pass, has_path, place })?;
+        if self.pass.summary.parts.len() < PARTS_MAX {
+            self.pass.add_part(place, shape_before, field);
+        }
         let Pass { summary, path, .. } = &mut *self.pass;
         if has_path && !field.is_empty && summary.fields.len() < FIELDS_MAX {
             let sum = summary.fields.entry(path.clone()).or_default();
@@ -264,6 +343,11 @@ impl Compound<'_> {
 #[inline]
 fn in_variant(variant: Name, contents: Hashed) -> Hashed {
     Hashed { hash: combine(hash_text(variant.as_bytes()), contents.hash), is_empty: false }
+}
+
+#[inline]
+fn place_in_variant(place: u64, variant: Name) -> u64 {
+    combine(place, hash_text(variant.as_bytes()))
 }
 
 type Name = &'static str;
@@ -291,7 +375,7 @@ macro_rules! compound {
 compound!(SerializeSeq => {
     #[inline]
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        let element = self.hash_inner(value)?;
+        let element = self.hash_inner(self.place, value)?;
         self.add(element.hash);
         Ok(())
     }
@@ -325,7 +409,7 @@ compound!(SerializeMap => {
         if needs_text {
             self.pass.key_text = Some(Vec::new());
         }
-        self.key_hash = self.hash_inner(key)?.hash;
+        self.key_hash = self.hash_inner(combine(self.place, Kind::Map as u64), key)?.hash;
         if needs_text {
             self.key_text = self.pass.key_text.take().unwrap_or_default().join(", ");
         }
@@ -338,7 +422,7 @@ compound!(SerializeMap => {
             let name = mem::take(&mut self.key_text);
             return self.add_field(&name, self.key_hash, value);
         }
-        let entry_hash = combine(self.key_hash, self.hash_inner(value)?.hash);
+        let entry_hash = combine(self.key_hash, self.hash_inner(self.place, value)?.hash);
         self.add(entry_hash);
         if self.has_path {
             self.pass.add_entry(self.key_hash, &self.key_text, entry_hash);
@@ -437,7 +521,8 @@ impl<'p> Serializer for Hasher<'p> {
         variant: Name,
         value: &T,
     ) -> Result<Hashed, Error> {
-        Ok(in_variant(variant, value.serialize(self)?))
+        let place = place_in_variant(self.place, variant);
+        Ok(in_variant(variant, value.serialize(Self { place, ..self })?))
     }
 
     #[inline]

@@ -55,7 +55,7 @@ mod verification;
 
 pub use codec::{CodecError, decode, encode};
 pub use iosdb_core::{Index, Nanos, Time};
-pub use machine::{Context, Saved, StateMachine};
+pub use machine::{Context, Saved, StateMachine, load_from_newer_binary};
 pub use message::{REPLY_MAX, REQUEST_MAX, ReplyError, Request, decode_reply, encode_reply};
 pub use service::Typed;
 pub use verification::{Digest, DigestJob, DigestWorker};

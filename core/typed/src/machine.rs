@@ -1,6 +1,6 @@
 //! The trait that a replicated type implements.
 
-use crate::codec::{CodecError, decode, encode};
+use crate::codec::{ALLOW_LOSS, CodecError, LOST_VALUE, UNKNOWN_FIELD, decode, encode};
 use alloc::vec::Vec;
 use iosdb_core::{Index, Time};
 use serde::{Serialize, de::DeserializeOwned};
@@ -91,6 +91,23 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
     /// anyway, but only from time to time. So use it for what that misses, such as the order within a `Vec`.
     fn checksum(&self) -> u64 {
         0
+    }
+}
+
+/// Like [`StateMachine::load`], for a part that a binary with a higher `VERSION` has saved while the cluster still had
+/// the version of `M`. The fields that `M` lacks are dropped even if they are not empty, because no rule of that
+/// version uses them.
+///
+/// # Errors
+/// Fails if `part` does not fit `M` for another reason.
+pub fn load_from_newer_binary<M: StateMachine>(state: &mut M, part: &[u8]) -> Result<(), CodecError> {
+    // The type's own `load` calls `decode`, so only the bytes can carry the permission. They are changed only after
+    // `decode` has reported a loss, because `load` may use another format.
+    match state.load(part) {
+        Err(CodecError(reason)) if reason.contains(UNKNOWN_FIELD) || reason.contains(LOST_VALUE) => {
+            state.load(&[part, ALLOW_LOSS].concat())
+        }
+        result => result,
     }
 }
 

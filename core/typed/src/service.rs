@@ -2,7 +2,8 @@
 //!
 //! A snapshot holds the parts of the state, cut into chunks, and ends with the revision, the hash and
 //! `expiry_paused_until`. A version above 1 comes first, so that an older binary reports the version as the problem,
-//! and not an unknown field.
+//! and not an unknown field. If the binary has a higher version than the cluster, the snapshot says so too, because the
+//! previous binary may then drop the fields that it does not know.
 //!
 //! The hash covers commands and replies, so its cost does not grow with the state. The state itself is
 //! [verified](crate::verification) less often.
@@ -17,14 +18,16 @@
 use crate::{
     admission::{admit, decode_checked},
     codec::CodecError,
-    digest::Summary,
-    machine::{Context, Saved, StateMachine},
+    machine::{Context, Saved, StateMachine, load_from_newer_binary},
     message::{LOST, PANICKED, REQUEST_MAX, Request, encode_reply},
     names::names_of,
     verification::{self, Digest, DigestJob, DigestWorker, Position},
 };
 use alloc::{format, string::String, sync::Arc, vec::Vec};
-use core::{fmt, mem};
+use core::{
+    fmt, mem,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 use iosdb_core::{
     BinaryInfo, CallerRef, Capacity, Index, MemberBinaries, Nanos, NodeId, Revision, Time,
     message::{StateDigest, Usage, Utilization},
@@ -52,6 +55,9 @@ const CHUNK: u8 = 0xf0;
 const LAST_CHUNK: u8 = 0xf1;
 const END: u8 = 0xf2;
 const VERSION: u8 = 0xf3;
+/// In a `VERSION` record, this number says that the binary which wrote the snapshot has a higher version than the
+/// cluster. Ios 1.0.0-rc.3 ignores such a record, whereas it would reject a record of a new kind.
+const NEWER_BINARY: u32 = 0;
 
 /// Runs a function, and returns `None` if it panics. Only `std` can do that.
 type CatchPanic = fn(&dyn Fn() -> Vec<u8>) -> Option<Vec<u8>>;
@@ -74,10 +80,15 @@ pub struct Typed<M> {
     measured_size: Option<u64>,
     /// The bytes of the commands since the last digest that may have grown the state.
     growth_bytes: u64,
+    /// Whether [`StateMachine::may_grow`] has ever returned true. If not, the quota causes only a warning. It is atomic
+    /// because admission has no mutable access to the service.
+    has_growing_commands: Arc<AtomicBool>,
     quota: u64,
     snapshot: Option<Snapshot<M>>,
     /// The chunks of a part that is being restored.
     received_chunks: Vec<u8>,
+    /// Whether the snapshot that is being restored has the mark [`NEWER_BINARY`].
+    is_from_newer_binary: bool,
     /// The size of the last snapshot, as an estimate of the size of the state.
     snapshot_bytes: u64,
     failure: Option<String>,
@@ -99,8 +110,8 @@ enum Verifier<M> {
 
 #[derive(Clone)]
 struct Snapshot<M> {
-    /// The version to write first, if it is above 1. `None` once the node has taken it.
-    version: Option<u32>,
+    /// The contents of the `VERSION` records that the node has not taken yet, in reverse order.
+    versions: Vec<u32>,
     /// A clone of the state that is being saved. `None` once its last part has been taken.
     state: Option<M>,
     part: Vec<u8>,
@@ -122,6 +133,7 @@ impl<M: StateMachine> Typed<M> {
             declared_size: Some(initial.size()).filter(|size| *size > 0),
             measured_size: None,
             growth_bytes: 0,
+            has_growing_commands: Arc::default(),
             quota: u64::MAX,
             initial,
             revision: Revision(0),
@@ -129,6 +141,7 @@ impl<M: StateMachine> Typed<M> {
             hash: 0,
             snapshot: None,
             received_chunks: Vec::new(),
+            is_from_newer_binary: false,
             snapshot_bytes: 0,
             failure: None,
             on_failure: Arc::new(|_| ()),
@@ -168,7 +181,8 @@ impl<M: StateMachine> Typed<M> {
     }
 
     /// Makes the service [fail](Typed::failure) if it reaches the state of `digest` with other contents. Pass the
-    /// newest digest of the member's previous run.
+    /// newest digest of the member's previous run. Keep that digest stored until this run has a digest with at least
+    /// its [revision](Digest::revision), because the check is still outstanding until then.
     #[must_use]
     pub fn expecting(self, digest: Option<Digest>) -> Self {
         Self { expected_digest: digest.map(Arc::new), ..self }
@@ -226,15 +240,17 @@ impl<M: StateMachine> Typed<M> {
         if revision != self.revision || history != self.hash {
             return;
         }
-        match Summary::of(&self.state) {
-            Ok(summary) if summary.hash == expected.summary.hash => {}
-            Ok(summary) => self.fail(format!(
-                "its state after index {index} differs from that of its previous run. {}. `apply`, `load` or the type \
-                 has changed without a new `VERSION`, or is not deterministic. If the other members run this program, \
-                 the data of this one is wrong: empty its directory, and start it with `join`. Otherwise run the \
-                 previous program, which finds the data intact. To accept the new state instead, run all members once \
-                 with `Config::check_replay` set to false",
-                summary.describe_difference(&expected.summary, &self.state)
+        match Digest::of(&self.state, expected.position) {
+            Ok(digest) if digest.to_message().agrees_with(&expected.to_message()) => {}
+            Ok(digest) => self.fail(format!(
+                "its state after index {index} differs from that of its previous run. {}.\n\
+                 Either `apply`, `load` or the type has changed without a new `VERSION`, or a change does not wait for \
+                 `context.version`, or the code is not deterministic. The data on disk is unchanged.\n\
+                 - If you have changed the program, start this member with the previous one.\n\
+                 - If a majority of the members already runs the changed program, empty the data directory of this \
+                 member, and start it with `join`.\n\
+                 - To accept the new state instead, run all members once with `Config::check_replay` set to false",
+                digest.summary.describe_difference(&expected.summary, &self.state)
             )),
             Err(error) => self.fail_to_hash(&error),
         }
@@ -245,9 +261,17 @@ impl<M: StateMachine> Typed<M> {
         self.declared_size.or(self.measured_size)
     }
 
+    fn may_grow(&self, command: &M::Command) -> bool {
+        let may_grow = M::may_grow(command);
+        if may_grow {
+            self.has_growing_commands.store(true, Relaxed);
+        }
+        may_grow
+    }
+
     fn fail_to_hash(&mut self, error: &CodecError) {
         self.fail(format!(
-            "the state of \"{}\" cannot be verified: {error}. Repair its `Serialize`, or set `Config::verify_state` to \
+            "the state of \"{}\" cannot be verified: {error}. Fix its `Serialize`, or set `Config::verify_state` to \
              false",
             M::NAME
         ));
@@ -266,9 +290,13 @@ impl<M: StateMachine> Typed<M> {
     fn load_received_part(&mut self) {
         let part = mem::take(&mut self.received_chunks);
         self.snapshot_bytes += part.len() as u64;
-        if self.failure.is_none()
-            && let Err(error) = self.state.load(&part)
-        {
+        if self.failure.is_some() {
+            return;
+        }
+        // The writer's version is above that of the cluster. So it is above this binary's if those two are equal.
+        let is_rollback = self.is_from_newer_binary && self.version == M::VERSION;
+        let loaded = if is_rollback { load_from_newer_binary(&mut self.state, &part) } else { self.state.load(&part) };
+        if let Err(error) = loaded {
             self.fail_to_read(format_args!("the snapshot is not a state of \"{}\": {error}", M::NAME));
         }
     }
@@ -294,7 +322,7 @@ impl<M: StateMachine> Service for Typed<M> {
             _ if self.failure.is_some() => {}
             Ok(Request::Command(command)) => {
                 let context = self.context(position);
-                if M::may_grow(&command) {
+                if self.may_grow(&command) {
                     self.growth_bytes += request.len() as u64;
                 }
                 let bytes = encode_reply(&self.state.apply(command, &context));
@@ -360,12 +388,18 @@ impl<M: StateMachine> Service for Typed<M> {
     fn snapshot_begin(&mut self) {
         let state = Some(self.state.clone());
         let end = [self.revision.0, self.hash, self.expiry_paused_until.0];
-        let version = Some(self.version).filter(|version| *version > 1);
-        self.snapshot = Some(Snapshot { version, state, part: Vec::new(), offset: 0, bytes: 0, end });
+        let mut versions = Vec::new();
+        if M::VERSION > self.version {
+            versions.push(NEWER_BINARY);
+        }
+        if self.version > 1 {
+            versions.push(self.version);
+        }
+        self.snapshot = Some(Snapshot { versions, state, part: Vec::new(), offset: 0, bytes: 0, end });
     }
 
     fn snapshot_next(&mut self, out: &mut Vec<u8>) -> Captured {
-        if let Some(version) = self.snapshot.as_mut().and_then(|snapshot| snapshot.version.take()) {
+        if let Some(version) = self.snapshot.as_mut().and_then(|snapshot| snapshot.versions.pop()) {
             out.push(VERSION);
             out.extend(version.to_le_bytes());
             return Captured::Returned;
@@ -413,7 +447,10 @@ impl<M: StateMachine> Service for Typed<M> {
 
     fn restore(&mut self, part: &[u8]) -> bool {
         match part {
-            &[VERSION, a, b, c, d] => self.raise_version(u32::from_le_bytes([a, b, c, d])),
+            &[VERSION, a, b, c, d] => match u32::from_le_bytes([a, b, c, d]) {
+                NEWER_BINARY => self.is_from_newer_binary = true,
+                version => self.raise_version(version),
+            },
             [CHUNK, bytes @ ..] => self.received_chunks.extend(bytes),
             [LAST_CHUNK, bytes @ ..] => {
                 self.received_chunks.extend(bytes);
@@ -473,7 +510,7 @@ impl<M: StateMachine> Costs for Typed<M> {
     /// may exceed it.
     fn check_quota(&self, _: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
         let may_grow =
-            || matches!(Request::<M>::decode(request), Ok(Request::Command(command)) if M::may_grow(&command));
+            || matches!(Request::<M>::decode(request), Ok(Request::Command(command)) if self.may_grow(&command));
         let is_full = self.known_size().is_some_and(|size| size > self.quota);
         if is_full && may_grow() { Err(RequestError::Full { limit: self.quota }) } else { Ok(()) }
     }
@@ -499,11 +536,13 @@ impl<M: StateMachine> Integrity for Typed<M> {
             return None;
         }
         let size = self.measured_size.unwrap_or(self.snapshot_bytes);
-        let may_have_crossed_quota = self.declared_size.is_none()
-            && size <= self.quota
-            && size.saturating_add(self.growth_bytes) > self.quota
-            && self.growth_bytes >= size / REMEASURE_DIVISOR;
-        Some(verification::schedule(size, may_have_crossed_quota))
+        let may_have_crossed_quota = if size > self.quota {
+            // Any change may have freed space, and commands are rejected until a digest shows that.
+            self.has_growing_commands.load(Relaxed)
+        } else {
+            size.saturating_add(self.growth_bytes) > self.quota && self.growth_bytes >= size / REMEASURE_DIVISOR
+        };
+        Some(verification::schedule(size, self.declared_size.is_none() && may_have_crossed_quota))
     }
 
     fn begin_digest(&mut self, index: Index) {
@@ -511,9 +550,7 @@ impl<M: StateMachine> Integrity for Typed<M> {
         let position = Position { index, revision: self.revision, history: self.hash };
         match &mut self.verifier {
             Verifier::Off => {}
-            Verifier::Inline(result) => {
-                *result = Some(Summary::of(&self.state).map(|summary| Digest { position, summary }))
-            }
+            Verifier::Inline(result) => *result = Some(Digest::of(&self.state, position)),
             Verifier::Worker(worker) => worker.begin(DigestJob { state: self.state.clone(), position }),
         }
     }

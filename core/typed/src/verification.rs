@@ -8,6 +8,7 @@
 use crate::{
     codec::{CodecError, decode_nested, encode},
     digest::Summary,
+    machine::StateMachine,
 };
 use alloc::vec::Vec;
 use iosdb_core::{Index, Nanos, Revision, message::StateDigest, service::DigestSchedule};
@@ -25,7 +26,8 @@ const NESTING_MAX: usize = 8;
 
 /// Hashes clones of the state outside the member's thread.
 pub trait DigestWorker<M>: Send + Sync {
-    /// Begins to [run](DigestJob::run) `job`. There is one job at a time.
+    /// Begins to [run](DigestJob::run) `job`. There is one job at a time, except at a shutdown. Then the last job may
+    /// arrive early, and should run after the one in progress.
     fn begin(&self, job: DigestJob<M>);
 
     /// Returns the result of the job once it is finished. Must not block.
@@ -38,13 +40,13 @@ pub struct DigestJob<M> {
     pub(crate) position: Position,
 }
 
-impl<M: Serialize> DigestJob<M> {
+impl<M: StateMachine> DigestJob<M> {
     /// Hashes the state, and drops it.
     ///
     /// # Errors
     /// Fails if the state's `Serialize` fails.
     pub fn run(self) -> Result<Digest, CodecError> {
-        Ok(Digest { position: self.position, summary: Summary::of(&self.state)? })
+        Digest::of(&self.state, self.position)
     }
 }
 
@@ -61,10 +63,21 @@ pub(crate) struct Position {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Digest {
     pub(crate) position: Position,
+    /// The [`StateMachine::VERSION`] of the binary that has computed the digest.
+    version: u32,
     pub(crate) summary: Summary,
 }
 
 impl Digest {
+    pub(crate) fn of<M: StateMachine>(state: &M, position: Position) -> Result<Self, CodecError> {
+        Ok(Self { position, version: M::VERSION, summary: Summary::of(state)? })
+    }
+
+    /// The revision of the state.
+    pub fn revision(&self) -> Revision {
+        self.position.revision
+    }
+
     /// Encodes the digest, with a checksum.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -84,7 +97,15 @@ impl Digest {
 
     pub(crate) fn to_message(&self) -> StateDigest {
         let Position { index, revision, .. } = self.position;
-        StateDigest { revision, index, hash: self.summary.hash, details: self.to_bytes().into() }
+        StateDigest {
+            revision,
+            index,
+            hash: self.summary.hash,
+            details: self.to_bytes().into(),
+            interval: Nanos::ZERO,
+            version: self.version,
+            parts: self.summary.parts.clone(),
+        }
     }
 }
 

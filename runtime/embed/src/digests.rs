@@ -3,7 +3,12 @@
 //! The file is only evidence, and no part of the state. A digest names the commands that led to its state, so an old
 //! file never causes a false alarm. A file that is missing or torn is ignored, which skips one check. That is why it is
 //! overwritten in place and synced lazily. Version 1.0.0-rc.3 ignores the file.
+//!
+//! After a crash, a member may reach the state of the stored digest only with the help of its peers. Until then it
+//! keeps the file, because a changed binary would otherwise replace the evidence against itself. Its own digests are
+//! compared with those of its peers meanwhile.
 
+use iosdb_core::Revision;
 use iosdb_typed::{CodecError, Digest, DigestJob, DigestWorker, StateMachine};
 use std::{
     fs::{self, File},
@@ -56,10 +61,12 @@ pub(crate) struct DigestThread<M> {
 }
 
 impl<M: StateMachine + Send + 'static> DigestThread<M> {
-    pub fn start(name: String, data: &Path) -> io::Result<Self> {
+    /// Starts the thread. It stores only digests with at least the revision `stored_revision`.
+    pub fn start(name: String, data: &Path, stored_revision: Revision) -> io::Result<Self> {
         let (job_sender, jobs) = mpsc::channel();
         let (result_sender, results) = mpsc::channel();
-        let file = DigestFile { path: data.join(FILE_NAME), file: None, unsynced: 0, has_warned: false };
+        let file =
+            DigestFile { path: data.join(FILE_NAME), stored_revision, file: None, unsynced: 0, has_warned: false };
         let thread = thread::Builder::new().name(name).spawn(move || run(&jobs, &result_sender, file))?;
         Ok(Self { running: Mutex::new(Some((job_sender, thread))), results: Mutex::new(results) })
     }
@@ -93,7 +100,8 @@ fn run<M: StateMachine>(jobs: &Receiver<DigestJob<M>>, results: &Sender<DigestRe
             Ok(job) => {
                 let result = catch_unwind(AssertUnwindSafe(|| job.run()));
                 let result = result.unwrap_or_else(|_| Err(CodecError("its `Serialize` has panicked".into())));
-                let bytes = result.as_ref().map(Digest::to_bytes).ok();
+                let digest = result.as_ref().ok().filter(|digest| digest.revision() >= file.stored_revision);
+                let bytes = digest.map(Digest::to_bytes);
                 _ = results.send(result);
                 if let Some(bytes) = bytes {
                     file.store(&bytes);
@@ -107,6 +115,8 @@ fn run<M: StateMachine>(jobs: &Receiver<DigestJob<M>>, results: &Sender<DigestRe
 
 struct DigestFile {
     path: PathBuf,
+    /// The revision of the digest that the previous run has left for this one to check.
+    stored_revision: Revision,
     /// Opened at the first digest. By then, the member has locked the data directory.
     file: Option<File>,
     /// How many digests were written since the last sync.

@@ -28,16 +28,18 @@ pub enum Error {
     #[error("this member has stopped: {0}")]
     Stopped(String),
     /// A local query was not run, because the member has no state yet, or too many local queries are waiting.
-    #[error("this member has no state to show yet, or too many local reads wait")]
+    #[error("this member has not loaded its state yet, or too many local queries are waiting. Try again later")]
     NotReady,
     /// The command was rejected because the state is above its quota. Contains the quota in bytes.
-    #[error("the state has more than its quota of {0} bytes; shrink it, or raise `max_state_bytes` or `memory`")]
+    #[error(
+        "the state is larger than its quota of {0} bytes. Delete some data, or raise `max_state_bytes` or `memory`"
+    )]
     Full(u64),
     /// The cluster rejected the request, or did not respond in time.
     #[error(transparent)]
     Request(CallError),
     /// The request was executed, but its reply is not available.
-    #[error("done, but {0}")]
+    #[error("the request was executed, but {0}")]
     Reply(#[from] ReplyError),
     /// Reading or changing the membership failed.
     #[error(transparent)]

@@ -10,7 +10,7 @@ use crate::{
 use iosdb_admin::{Cluster, doctor, new_disk};
 use iosdb_config::Replace;
 use iosdb_core::{
-    Configuration, ConfigurationSpec, Fault, Nanos, OpenError, Reservation, Time,
+    Configuration, ConfigurationSpec, Fault, Nanos, OpenError, Reservation, Revision, Time,
     journal::JournalError,
     lifecycle::{Contents, Intent, StartRejection, WhenEmpty},
     message::{ReportedRole, Status},
@@ -135,6 +135,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         };
         let checks_digest = config.check_replay && config.verify_state && !intent.is_first_start && marker.is_none();
         let stored_digest = if checks_digest { digests::read_stored(data) } else { None };
+        let stored_revision = stored_digest.as_ref().map_or(Revision(0), Digest::revision);
         let mut binary = EmbeddedBinary::<M> {
             settings: &settings,
             start: &start,
@@ -148,12 +149,14 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let removed = marker.map_or(Ok(()), fs::remove_file);
         removed.map_err(|error| ServerError::System { operation: "remove the file `bootstrap`", error })?;
 
-        let member = Self::run(&config, settings, service)?;
+        let member = Self::run(&config, settings, service, stored_revision)?;
         while !rejoins && Directory::is_joining(data) {
             member.client.check_running()?;
             if now() >= deadline {
                 return Err(Error::Join(
-                    "this disk has no vote yet; `ios doctor` says why, and `restart` tries again".into(),
+                    "this member has not become a voter in time. Run `ios doctor` to find out why, and then start the \
+                     member with `restart` to continue"
+                        .into(),
                 ));
             }
             pause(RETRY_INTERVAL);
@@ -162,7 +165,12 @@ impl<M: StateMachine + Send + 'static> Member<M> {
     }
 
     /// Starts the member's threads on a prepared data directory, and waits until it has been opened.
-    fn run(config: &Config, settings: ServerConfig, service: Typed<M>) -> Result<Self, Error> {
+    fn run(
+        config: &Config,
+        settings: ServerConfig,
+        service: Typed<M>,
+        stored_revision: Revision,
+    ) -> Result<Self, Error> {
         let id = settings.node;
         let data = settings.data.clone();
         // The client starts with this member's address only. It learns the others from this member, whose membership is
@@ -178,7 +186,8 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let service = service.on_failure(move |reason| _ = failure_slot.set(reason.to_owned()));
         let service = service.catching_panics(|query| catch_unwind(AssertUnwindSafe(query)).ok());
         let thread_error = |error| ServerError::System { operation: "start a thread", error };
-        let digest_thread = config.verify_state.then(|| DigestThread::start(format!("digests-{id}"), &data));
+        let digest_thread =
+            config.verify_state.then(|| DigestThread::start(format!("digests-{id}"), &data, stored_revision));
         let digest_thread = digest_thread.transpose().map_err(thread_error)?.map(Arc::new);
         let service = match &digest_thread {
             Some(thread) => service.verifying_with(thread.clone()),
@@ -467,10 +476,13 @@ fn start_error<M: StateMachine>(error: ServerError) -> Error {
             Error::Invalid(format!("data directory {data} is of another cluster, or of another `NAME` than {name:?}"))
         }
         ServerError::Open { error: OpenError::ReplayDiffers(_), .. } => Error::Invalid(format!(
-            "{error}. `apply` has changed, or is not deterministic. If the other members run this program, the data \
-             of this one is wrong: empty its directory, and start it with `join`. Otherwise run their program, which \
-             finds the data intact, and make the change depend on a new `VERSION`. To accept the new result instead, \
-             run all members once with `Config::check_replay` set to false"
+            "{error}.\n\
+             `apply` has changed, or is not deterministic. The data on disk is unchanged.\n\
+             - If you have changed the program, start this member with the previous one. Then make the change depend \
+             on a new `VERSION`.\n\
+             - If a majority of the members already runs this program, the data of this member is wrong. Empty its \
+             data directory, and start it with `join`.\n\
+             - To accept the new result instead, run all members once with `Config::check_replay` set to false"
         )),
         other => other.into(),
     }
@@ -483,15 +495,19 @@ fn explain_exit(exit: thread::Result<ExitReason>, failure: Option<&String>) -> R
         (Ok(ExitReason::Stopped | ExitReason::Fenced(Fault::Removed { .. })), _) => return Ok(()),
         (Ok(ExitReason::Fenced(Fault::Memory)), Some(reason)) => reason.clone(),
         (Ok(ExitReason::Fenced(Fault::State { .. })), Some(difference)) => format!(
-            "{difference}. Either `apply` or the type has changed without a new `VERSION`, or `apply` is not \
-             deterministic (a clock, the order of a HashMap). First start each stopped member with the previous \
-             program, which rebuilds the state from its own data. If this member stops again while a majority of the \
-             others runs, empty its directory, and start it with `join`"
+            "{difference}.\n\
+             Either `apply` or the type has changed without a new `VERSION`, or a change does not wait for \
+             `context.version`, or `apply` is not deterministic (it may use a clock, or the order of a HashMap).\n\
+             1. Start each stopped member with the previous program, which rebuilds the state from its own data.\n\
+             2. If this member stops again, check that a majority of the members runs without it.\n\
+             3. Only then empty its data directory, and start it with `join`"
         ),
         (Ok(ExitReason::Fenced(Fault::State { index })), _) => format!(
-            "up to index {index}, its replies or checksums differ from those of other members. Either `apply` is not \
-             deterministic (a HashMap, a clock, a field that is not saved), or it has changed without a new `VERSION`. \
-             Empty the directory of this member, and start it with `join` and the program that the others run"
+            "up to index {index}, its replies or checksums differ from those of other members.\n\
+             Either `apply` is not deterministic (it may use a HashMap, a clock, or a field that is not saved), or it \
+             has changed without a new `VERSION`.\n\
+             1. Check that a majority of the members runs without this member. If not, its data may be right.\n\
+             2. Only then empty its data directory, and start it with `join` and the program that the others run"
         ),
         (Ok(ExitReason::Fenced(fault)), _) => fault.to_string(),
         (Ok(ExitReason::Poll(error)), _) => format!("cannot wait for events: {error}"),

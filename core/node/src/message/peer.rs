@@ -11,7 +11,7 @@ use crate::{
     },
     time::{Nanos, Time},
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
 use core::fmt;
 use serde::{Deserialize, Serialize};
@@ -272,7 +272,7 @@ pub enum PeerMessage<P = Batch> {
         /// The sender's longest recent sync; `None` if its disk has failed.
         sync: Option<Nanos>,
     },
-    /// A follower's newest digest, for its leader. Version 1.0.0-rc.3 cannot read this message, and never gets it.
+    /// A digest of a follower's state, for its leader. Version 1.0.0-rc.3 cannot read this message, and never gets it.
     StateDigest(Box<StateDigest>),
     /// The leader's digest of a state for which the receiver has reported another one. The receiver must stop.
     DigestDiffers(Box<StateDigest>),
@@ -289,6 +289,23 @@ pub struct StateDigest {
     pub hash: u64,
     /// Lets the service tell where two states differ. Only the service knows the meaning of these bytes.
     pub details: Bytes,
+    /// The time between two digests of the member. The node sets this field, so a service leaves it zero.
+    pub interval: Nanos,
+    /// The [version](crate::BinaryInfo::version) of the binary that has computed the digest.
+    pub version: u32,
+    /// The hashes of parts of the state, by a key that the service chooses. Binaries of different versions may
+    /// represent one state differently, but they must give a part the same key only if they represent it alike.
+    pub parts: BTreeMap<u64, u64>,
+}
+
+impl StateDigest {
+    /// Whether the two digests of one revision show no difference between the states.
+    pub fn agrees_with(&self, other: &Self) -> bool {
+        if self.version == other.version {
+            return self.hash == other.hash;
+        }
+        self.parts.iter().all(|(key, hash)| other.parts.get(key).is_none_or(|other_hash| other_hash == hash))
+    }
 }
 
 /// The sender's state at the time of a ping.

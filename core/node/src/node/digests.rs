@@ -6,7 +6,9 @@
 //! - Under load, a member takes the last state before log time reaches a multiple of the interval. An interval is a
 //!   power of two. So members with different intervals still meet, at the multiples of the longer one.
 //! - When the state has not changed for an interval, a member takes that state.
-//! - A member also takes its state when it starts, when it stops, and when it has installed a snapshot.
+//! - A member also takes its state when it starts, when it stops, and when it has installed or encoded a snapshot. So
+//!   a later run that loads the snapshot reaches a state for which there is a digest. The digest follows the encoding,
+//!   because each of the two needs a copy of the state, and a pause to make it.
 //!
 //! The schedule is not part of the replicated state. A member may skip any digest, which only delays a comparison.
 
@@ -14,6 +16,7 @@ use super::{Node, Phase};
 use crate::{
     batch::Batch,
     ids::{Index, Revision},
+    message::StateDigest,
     service::{DigestSchedule, Service},
     time::{Nanos, Time},
 };
@@ -21,6 +24,8 @@ use crate::{
 /// The interval is at least this multiple of the time that a digest takes. That bounds the cost if the service's own
 /// estimate is too low.
 const INTERVAL_PER_DURATION: u64 = 16;
+/// The service can get at most this many urgent digests per interval.
+const URGENT_DIGESTS_PER_INTERVAL: u64 = 16;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Digests {
@@ -32,6 +37,8 @@ pub(super) struct Digests {
     durations: [Nanos; 2],
     /// Until this time, multiples of the interval are skipped. Log time passes quickly while a member catches up.
     skips_until: Time,
+    /// Until this time, an urgent digest has to wait.
+    urgent_waits_until: Time,
     /// The current revision, and when this node first saw it.
     unchanged_since: (Revision, Time),
 }
@@ -82,15 +89,29 @@ impl<S: Service> Node<S> {
         if self.digests.unchanged_since.0 != revision {
             self.digests.unchanged_since = (revision, self.now);
         }
-        let is_quiet = self.now.since(self.digests.unchanged_since.1) >= self.digests.interval(&schedule);
-        let is_due = is_quiet || schedule.is_urgent || self.digests.revision.is_none();
-        if is_due && self.phase == Phase::Running && !self.wants_to_execute() {
-            self.begin_digest();
+        let interval = self.digests.interval(&schedule);
+        let is_quiet = self.now.since(self.digests.unchanged_since.1) >= interval;
+        let is_urgent = schedule.is_urgent && self.now >= self.digests.urgent_waits_until;
+        // A received snapshot is ahead of the state until it is installed.
+        let is_snapshot_encoded = self.snapshotter.is_none() && self.started_snapshot_revision <= revision;
+        let has_unchecked_snapshot = self
+            .digests
+            .revision
+            .is_none_or(|digest_revision| is_snapshot_encoded && digest_revision < self.started_snapshot_revision);
+        let is_due = is_quiet || is_urgent || has_unchecked_snapshot;
+        if is_due && self.phase == Phase::Running && !self.wants_to_execute() && self.begin_digest() {
+            self.digests.urgent_waits_until = self.now + Nanos(interval.0 / URGENT_DIGESTS_PER_INTERVAL);
         }
     }
 
+    /// Begins a digest of the state at a shutdown, even if another digest is in progress.
+    pub(super) fn begin_last_digest(&mut self) {
+        self.digests.began_at = None;
+        self.begin_digest();
+    }
+
     /// Begins a digest of the current state. Returns false if the state has one already, or if another is in progress.
-    pub(super) fn begin_digest(&mut self) -> bool {
+    fn begin_digest(&mut self) -> bool {
         let Some(schedule) = self.machine.service().digest_schedule() else { return false };
         self.collect_digest();
         let revision = self.machine.revision();
@@ -113,7 +134,8 @@ impl<S: Service> Node<S> {
         let duration = self.now.since(began_at + self.config.options.heartbeat.times(2));
         self.digests.durations = [duration, self.digests.durations[0]];
         if let Some(schedule) = self.machine.service().digest_schedule() {
-            self.replica.peer_evidence.record_digest(digest, self.digests.interval(&schedule));
+            let interval = self.digests.interval(&schedule);
+            self.replica.peer_evidence.record_digest(StateDigest { interval, ..digest });
         }
     }
 }

@@ -30,14 +30,14 @@ impl<S: Service> Node<S> {
             if let Some(meta) = finalized.filter(|meta| meta.index <= self.applied) {
                 out.push(Output::Event(NodeEvent::SnapshotTaken { index: meta.index, state_hash: meta.state_hash }));
             }
+            // The next binary can then check that it has loaded the same state.
+            self.begin_last_digest();
             let newest = finalized.as_ref().or(self.journal.snapshot()).map_or(Index::ZERO, |meta| meta.index);
             let can_write = self.journal.can_write_snapshots() && !self.journal.is_storage_unavailable();
             if self.applied <= newest || !can_write || self.replica.member.paxos().has_lost_state() {
                 return self.shutdown_snapshot_progress_at = None;
             }
             self.shutdown_snapshot_progress_at = Some(self.now);
-            // The next binary can then check that it has loaded the same state.
-            self.begin_digest();
             self.begin_snapshot(out, self.applied);
         } else if self.journal.wants_block() {
             self.shutdown_snapshot_progress_at = Some(self.now);

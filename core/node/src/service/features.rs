@@ -298,7 +298,8 @@ pub trait Integrity {
     }
 
     /// Begins a digest of the current state, which is that after `index`. The work may continue on another thread.
-    /// There is one digest at a time, and the result may be taken from a [blank](Service::blank) copy of this service.
+    /// There is one digest at a time, except that the last one before a shutdown does not wait for its predecessor. The
+    /// result may be taken from a [blank](Service::blank) copy of this service.
     fn begin_digest(&mut self, _index: Index) {}
 
     /// Returns the digest once it is finished.
@@ -318,6 +319,6 @@ pub struct DigestSchedule {
     pub interval: Nanos,
     /// An estimate of how long [`Integrity::begin_digest`] blocks the node.
     pub pause: Nanos,
-    /// Whether the service needs a digest now, for example because it measures the size of the state with it.
+    /// Whether the service needs a digest soon, for example because it measures the size of the state with it.
     pub is_urgent: bool,
 }

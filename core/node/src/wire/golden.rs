@@ -215,10 +215,10 @@ fn state_message_encoding_is_stable() {
           2073747265616d
         Diverged b50c010005000000000000004bcfb32ff77a4073
           1840edbd01
-        StateDigest b50c01000900000000000000dee615c2085fdc1c
-          2e0940edbd01026162
-        DigestDiffers b50c0100090000000000000008bd48fd220edd53
-          2f0940edbd01026162
+        StateDigest b50c01000f0000000000000080af0a1edb6bd513
+          2e0940edbd01026162ac0202010506
+        DigestDiffers b50c01000f00000000000000aad56468984d82bc
+          2f0940edbd01026162ac0202010506
     ";
     check(&messages, expected);
 }

@@ -237,7 +237,15 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
 }
 
 fn state_digest() -> Box<StateDigest> {
-    Box::new(StateDigest { revision: Revision(9), index: Index(64), hash: 0x5eed, details: Bytes::from_static(b"ab") })
+    Box::new(StateDigest {
+        revision: Revision(9),
+        index: Index(64),
+        hash: 0x5eed,
+        details: Bytes::from_static(b"ab"),
+        interval: Nanos(300),
+        version: 2,
+        parts: [(5, 6)].into(),
+    })
 }
 
 pub(super) fn requests() -> Vec<ClientRequest> {

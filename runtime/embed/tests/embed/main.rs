@@ -2,6 +2,8 @@
 
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests wait, and make a user's mistakes")]
 
+mod added_fields;
+mod digests;
 mod engine;
 mod handle;
 mod mistakes;

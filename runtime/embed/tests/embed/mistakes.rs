@@ -156,7 +156,7 @@ fn foreign_and_large_values_are_errors_that_tell_their_effect() {
     let long = "0123456789".repeat(100_000);
     (0..2).for_each(|_| drop(notes.propose(long.clone()).unwrap()));
     notes.backup(site.path("backup")).unwrap();
-    assert_eq!(assert_fails(notes.propose(long.clone()), "done, but").effect(), Effect::Done);
+    assert_eq!(assert_fails(notes.propose(long.clone()), "was executed, but").effect(), Effect::Done);
     let copy = Site::new(1, "");
     let restored = copy.start::<Notes>(0, Start::Restore(site.path("backup"))).unwrap();
     assert!(restored.propose(String::new()).unwrap() == long.repeat(2));

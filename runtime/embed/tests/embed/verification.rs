@@ -230,6 +230,26 @@ fn a_changed_rule_is_rejected_after_a_crash_of_all_members() {
     assert_eq!(members[0].query(1).unwrap(), 90);
 }
 
+/// After a crash, a member may learn only from its peers that the last commands of its previous run were committed.
+#[test]
+fn a_stored_digest_is_kept_until_the_member_has_reached_its_revision() {
+    let ahead = Site::new(1, "");
+    let member = ahead.start::<Meter>(0, Start::Bootstrap).unwrap();
+    (0..2).for_each(|_| member.propose((1, 100)).unwrap());
+    drop(member);
+    let site = Site::new(1, "");
+    site.start::<Meter>(0, Start::Bootstrap).unwrap().propose((1, 100)).unwrap();
+    fs::copy(ahead.path("n0/state-digest"), site.path("n0/state-digest")).unwrap();
+
+    assert_eq!(site.start::<Meter<10>>(0, Start::Restart).unwrap().query(1).unwrap(), 100);
+    let member = site.start::<Meter<10>>(0, Start::Restart).unwrap();
+    // The member stops without a reply, so this call lasts until its timeout.
+    let client = Client::<Meter>::new(&site.config).unwrap();
+    thread::spawn(move || client.propose((1, 100)));
+    let has_failed = |error: &Error| error.to_string().contains("differs from that of its previous run");
+    eventually(|| member.health().err().filter(has_failed));
+}
+
 #[test]
 fn a_changed_type_that_loses_values_is_rejected() {
     if run_as_member() {

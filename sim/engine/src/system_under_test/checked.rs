@@ -7,6 +7,7 @@
 use super::{AnyService, OldType};
 use iosdb_typed::{
     CodecError, Context, ReplyError, Saved, StateMachine, Time, Typed, decode, decode_reply, encode, encode_reply,
+    load_from_newer_binary,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt;
@@ -56,6 +57,15 @@ impl ObservableState {
         let mut state = M::default();
         self.snapshot.iter().try_for_each(|part| state.load(part)).map(|()| state)
     }
+
+    /// Loads the snapshot as the older type `M` does after a rollback from a binary with the version `writer_version`.
+    pub fn load_after_rollback<M: StateMachine>(&self, writer_version: u32) -> Result<M, CodecError> {
+        if writer_version <= M::VERSION {
+            return self.load();
+        }
+        let mut state = M::default();
+        self.snapshot.iter().try_for_each(|part| load_from_newer_binary(&mut state, part)).map(|()| state)
+    }
 }
 
 impl<M: StateMachine + Send + Sync + 'static> Checked<M> {
@@ -89,7 +99,8 @@ impl<M: StateMachine> Checked<M> {
             }
         };
         assert_same_state(&(old.initial)(), &M::default());
-        let (old_reply, after) = (old.change)(&ObservableState::of(&self.state), command.map(|_| &bytes[..]), context);
+        let (old_reply, after) =
+            (old.change)(&ObservableState::of(&self.state), M::VERSION, command.map(|_| &bytes[..]), context);
         assert!(old_reply == reply, "the old program replies differently. {NEEDS_VERSION}");
         assert_same_state(&after, &new);
     }

@@ -25,9 +25,9 @@ pub(crate) struct OldType {
     pub change: Transition,
 }
 
-/// Loads a snapshot and applies a command to it, or calls `expire` if there is no command. Returns the reply and the
-/// new state.
-type Transition = fn(&ObservableState, Option<&[u8]>, &Context) -> (Vec<u8>, ObservableState);
+/// Loads a snapshot that a binary with the given version has written. Then applies a command to it, or calls `expire`
+/// if there is no command. Returns the reply and the new state.
+type Transition = fn(&ObservableState, u32, Option<&[u8]>, &Context) -> (Vec<u8>, ObservableState);
 
 impl OldType {
     pub fn of<Old: StateMachine>() -> Self {
@@ -37,11 +37,13 @@ impl OldType {
 
 fn change<Old: StateMachine>(
     before: &ObservableState,
+    new_version: u32,
     command: Option<&[u8]>,
     context: &Context,
 ) -> (Vec<u8>, ObservableState) {
-    let mut state: Old =
-        before.load().unwrap_or_else(|error| panic!("the old program cannot read a snapshot: {error}"));
+    let mut state: Old = before
+        .load_after_rollback(new_version)
+        .unwrap_or_else(|error| panic!("the old program cannot read a snapshot: {error}"));
     let reply = match command.map(decode) {
         Some(Ok(command)) => encode_reply(&state.apply(command, context)),
         Some(Err(error)) => panic!("the old program cannot read a command, so it needs a `required_version`: {error}"),

@@ -21,8 +21,12 @@
 //! # Digests
 //! The state hash of some services covers only their commands and replies. Their members also report a
 //! [digest](StateDigest) of the whole state, at [some revisions](crate::node), and the same majority decides. Such
-//! states can differ for a long time without any other symptom. So a dispute that no majority decides in time, for
-//! example because the third member is down, stops both the follower and the leader.
+//! states can differ for a long time without any other symptom. So a dispute that no majority decides in time stops
+//! both the follower and the leader. That happens if the third member is down, or if there are only two voters.
+//!
+//! Members finish their digests at different times. So the leader keeps the recent reports of each follower, and
+//! compares the newest one for which it has a digest of its own. It also keeps the next digest that each follower will
+//! reach, however far that follower is behind.
 //!
 //! A digest changes neither the log nor the state hash. So a binary without digests can be a member at the same time,
 //! and is merely not compared. The only effect of a digest is that a member stops, which is as safe as a crash. A
@@ -42,15 +46,19 @@ use alloc::{
     boxed::Box,
     collections::{BTreeMap, VecDeque},
 };
+use core::mem;
 
 /// Maximum number of checkpoints kept. If the leader does not have the checkpoint that a follower reports, the follower
 /// is not compared until it reports a checkpoint that the leader has.
 const CHECKPOINTS_MAX: usize = 8192;
-/// Maximum number of own digests kept.
+/// Maximum number of digests kept for each member.
 const DIGESTS_MAX: usize = 32;
 /// A follower repeats an unchanged digest after this many timeouts, because the message may have been lost.
 const REPEAT_TIMEOUTS: u64 = 4;
-/// A dispute about a digest stays open for one interval between digests, plus this many timeouts.
+/// A dispute about a digest stays open for this many of the longest interval that a member has reported. The member
+/// that decides it may need one interval to notice that the load has ended, after almost one interval of load.
+const DISPUTE_INTERVALS: u64 = 2;
+/// The additional time of a dispute, in timeouts.
 const DISPUTE_TIMEOUTS: u64 = 4;
 
 /// This replica's checkpoints and, if it leads, the results of comparing them with those of the followers.
@@ -75,6 +83,8 @@ enum Comparison {
 enum Verdict {
     LeaderIsWrong,
     FollowerIsWrong,
+    /// Exactly half of the voters differ from the leader, so neither side can get a majority.
+    Tied,
     Undecided,
 }
 
@@ -88,8 +98,10 @@ fn decide(member: &Member, comparisons: &BTreeMap<NodeId, Comparison>, index: In
         + of_voters()
             .filter(|comparison| matches!(comparison, Comparison::Agrees(agreed_index) if *agreed_index >= index))
             .count();
-    if voters.len() - differing_count < majority {
+    if differing_count >= majority {
         Verdict::LeaderIsWrong
+    } else if voters.len() - differing_count < majority {
+        Verdict::Tied
     } else if agreeing_count >= majority {
         Verdict::FollowerIsWrong
     } else {
@@ -102,12 +114,12 @@ fn decide(member: &Member, comparisons: &BTreeMap<NodeId, Comparison>, index: In
 pub(crate) struct Digests {
     /// The newest digests, oldest first.
     own: VecDeque<StateDigest>,
-    /// The time between two of them.
-    interval: Nanos,
+    /// How many of them have not been sent to any leader.
+    unsent_count: usize,
     /// To which leader the newest digest was last sent, and when.
     sent: Option<(NodeId, Time)>,
-    /// The newest digest of each follower.
-    reported: BTreeMap<NodeId, StateDigest>,
+    /// The newest digests of each follower.
+    reported: BTreeMap<NodeId, BTreeMap<Revision, StateDigest>>,
     comparisons: BTreeMap<NodeId, Comparison>,
     /// When each open dispute began.
     disputed_since: BTreeMap<NodeId, Time>,
@@ -126,6 +138,27 @@ pub(crate) struct StateDifference {
 impl Digests {
     fn own_at(&self, revision: Revision) -> Option<&StateDigest> {
         self.own.iter().rfind(|digest| digest.revision == revision)
+    }
+
+    /// The newest digest of this replica that `peer` has reported too, and the digest of `peer`.
+    fn newest_pair(&self, peer: NodeId) -> Option<(&StateDigest, &StateDigest)> {
+        self.reported.get(&peer)?.values().rev().find_map(|other| Some((self.own_at(other.revision)?, other)))
+    }
+
+    fn newest_reports(&self) -> impl Iterator<Item = &StateDigest> {
+        self.reported.values().filter_map(|reports| reports.values().next_back())
+    }
+
+    fn longest_interval(&self) -> Nanos {
+        self.newest_reports().chain(self.own.back()).map(|digest| digest.interval).max().unwrap_or_default()
+    }
+
+    /// Removes the oldest own digest that is not the next one for any follower.
+    fn evict_one(&mut self) {
+        let next_after = |report: &StateDigest| self.own.iter().position(|own| own.revision > report.revision);
+        let is_awaited = |position| self.newest_reports().any(|report| next_after(report) == Some(position));
+        let position = (0..self.own.len()).find(|position| !is_awaited(*position)).unwrap_or(0);
+        self.own.remove(position);
     }
 
     /// Drops what was exchanged with `peer`, which may have restarted with another state.
@@ -171,14 +204,14 @@ impl PeerEvidence {
         self.digests.disputed_since.clear();
     }
 
-    /// Records a digest of this replica's state. The next one is expected after `interval`.
-    pub(crate) fn record_digest(&mut self, digest: StateDigest, interval: Nanos) {
+    /// Records a digest of this replica's state.
+    pub(crate) fn record_digest(&mut self, digest: StateDigest) {
         let digests = &mut self.digests;
         if digests.own.len() == DIGESTS_MAX {
-            digests.own.pop_front();
+            digests.evict_one();
         }
         digests.own.push_back(digest);
-        digests.interval = interval;
+        digests.unsent_count = digests.own.len().min(digests.unsent_count + 1);
         digests.sent = None;
     }
 }
@@ -206,7 +239,7 @@ impl Replica {
         };
         compared.insert(from, Comparison::Differs(index, state_hash));
         match decide(&self.member, compared, index) {
-            Verdict::LeaderIsWrong => self.stop_with_fault(Fault::State { index }),
+            Verdict::LeaderIsWrong | Verdict::Tied => self.stop_with_fault(Fault::State { index }),
             Verdict::FollowerIsWrong => {
                 // The follower may no longer have the disputed checkpoint, so the next report uses the newest one.
                 compared.insert(from, newest);
@@ -216,16 +249,21 @@ impl Replica {
         }
     }
 
-    /// Sends this follower's newest digest to `leader`, unless it has done so recently.
+    /// Sends this follower's new digests to `leader`. If there are none, repeats the newest one from time to time.
     #[inline]
     pub(crate) fn report_digest(&mut self, context: &mut StepContext, leader: NodeId) {
         let digests = &mut self.peer_evidence.digests;
-        let Some(newest) = digests.own.back() else { return };
+        if digests.own.is_empty() {
+            return;
+        }
         let repeat_interval = self.member.timeout().times(REPEAT_TIMEOUTS);
         let is_sent = digests.sent.is_some_and(|(to, at)| to == leader && context.now.since(at) < repeat_interval);
         if !is_sent && !self.member.links.is_below_feature_level(leader, DIGESTS_FEATURE_LEVEL) {
             digests.sent = Some((leader, context.now));
-            context.send_to(leader, PeerMessage::StateDigest(Box::new(newest.clone())));
+            let count = mem::take(&mut digests.unsent_count).max(1);
+            for digest in digests.own.range(digests.own.len() - count..) {
+                context.send_to(leader, PeerMessage::StateDigest(Box::new(digest.clone())));
+            }
         }
     }
 
@@ -233,18 +271,21 @@ impl Replica {
         if !self.member.paxos.is_leader() {
             return context.ignore(Ignored::OldView);
         }
-        self.peer_evidence.digests.reported.insert(from, digest);
+        let reports = self.peer_evidence.digests.reported.entry(from).or_default();
+        reports.insert(digest.revision, digest);
+        if reports.len() > DIGESTS_MAX {
+            reports.pop_first();
+        }
     }
 
-    /// Compares a follower's newest digest with this leader's. That is repeated at every heartbeat, because the
+    /// Compares a follower's digest with this leader's. That is repeated at every heartbeat, because the
     /// leader's own digest and those of the other followers may be finished later.
     #[inline]
     pub(crate) fn compare_digest(&mut self, context: &mut StepContext, from: NodeId) {
         let digests = &mut self.peer_evidence.digests;
-        let Some(other) = digests.reported.get(&from) else { return };
-        let Some(own) = digests.own_at(other.revision) else { return };
+        let Some((own, other)) = digests.newest_pair(from) else { return };
         let index = own.index;
-        if own.hash == other.hash {
+        if own.agrees_with(other) {
             digests.comparisons.insert(from, Comparison::Agrees(index));
             digests.disputed_since.remove(&from);
             return;
@@ -259,12 +300,13 @@ impl Replica {
             }
         };
         let disputed_for = context.now.since(*digests.disputed_since.entry(from).or_insert(context.now));
-        let is_overdue = disputed_for >= digests.interval + self.member.timeout().times(DISPUTE_TIMEOUTS);
+        let time_limit =
+            digests.longest_interval().times(DISPUTE_INTERVALS) + self.member.timeout().times(DISPUTE_TIMEOUTS);
         let report = PeerMessage::DigestDiffers(Box::new(difference.own.clone()));
         match decide(&self.member, &digests.comparisons, disputed_index) {
             Verdict::LeaderIsWrong => digests.difference = Some((difference, context.now)),
             Verdict::FollowerIsWrong => context.send_to(from, report),
-            Verdict::Undecided if is_overdue => {
+            Verdict::Tied | Verdict::Undecided if disputed_for >= time_limit => {
                 context.send_to(from, report);
                 // A reader stops alone, because the voters need it for nothing. The leader waits for a heartbeat, so
                 // that the report is sent before its process exits.
@@ -272,7 +314,7 @@ impl Replica {
                     digests.difference.get_or_insert((difference, context.now + self.member.options.heartbeat));
                 }
             }
-            Verdict::Undecided => {}
+            Verdict::Tied | Verdict::Undecided => {}
         }
     }
 
@@ -282,7 +324,7 @@ impl Replica {
             return context.ignore(reason);
         }
         let digests = &mut self.peer_evidence.digests;
-        match digests.own_at(other.revision).filter(|own| own.hash != other.hash).cloned() {
+        match digests.own_at(other.revision).filter(|own| !own.agrees_with(&other)).cloned() {
             Some(own) => digests.difference = Some((StateDifference { own, peer: from, other }, context.now)),
             None => context.ignore(Ignored::Unsolicited),
         }
