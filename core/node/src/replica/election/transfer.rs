@@ -141,8 +141,10 @@ impl Replica {
         }
         let is_wanted =
             |to: &NodeId| member.role_of(*to) < role && self.election.handover_backoff.allows_handover_to(now, *to);
-        let to =
-            eligible_successors(member, leader, &self.replication, now).filter(|to| fit.contains(*to)).find(is_wanted);
+        // The successor's `Prepare` arrives one round trip after this leader has stepped down. If the other members
+        // have timed out by then, they elect somebody else, and the transfer has only caused an outage.
+        let can_win = |to: &NodeId| fit.contains(*to) && self.replication.latency.round_trip(*to) < member.timeout();
+        let to = eligible_successors(member, leader, &self.replication, now).filter(can_win).find(is_wanted);
         if let Some(to) = to.filter(|_| member.quorums().has_both_quorums(fit)) {
             context.emit_event(NodeEvent::HandingOver { to });
             self.election.handover_backoff.observe_leader(now, to, member.role_of(to));

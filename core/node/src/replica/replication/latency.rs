@@ -74,6 +74,11 @@ impl PeerLatency {
         }
     }
 
+    /// The longest recent round trip to `node`. Zero if none has been measured.
+    pub(crate) fn round_trip(&self, node: NodeId) -> Nanos {
+        self.members.get(&node).and_then(|member| member.round_trip).unwrap_or_default().get()
+    }
+
     /// The base-2 logarithm of how many times slower `node` is than the fastest member; [`SUSPECTED`] if it is
     /// suspected.
     pub(super) fn slowness(&self, node: NodeId, now: Time, options: &Options) -> u32 {
