@@ -52,6 +52,8 @@ pub(super) struct Document<'t> {
     file: &'t str,
     text: &'t str,
     variables: &'t [(String, String)],
+    /// Whether the file describes a cluster that is only planned, so that its members need no addresses.
+    pub is_plan: bool,
     /// The settings that were read so far.
     pub resolved_settings: Vec<ResolvedSetting>,
 }
@@ -61,7 +63,7 @@ type Value<'t> = Spanned<DeValue<'t>>;
 impl<'t> Document<'t> {
     /// `text` is the content of the file. `file` is the file name that errors show.
     pub fn new(file: &'t str, text: &'t str, variables: &'t [(String, String)]) -> Self {
-        Self { file, text, variables, resolved_settings: Vec::new() }
+        Self { file, text, variables, is_plan: false, resolved_settings: Vec::new() }
     }
 
     pub fn read(&mut self) -> Result<SettingsBuilder, ConfigError> {
@@ -87,6 +89,12 @@ impl<'t> Document<'t> {
         for table in
             tables.ok_or_else(|| self.error_at(Some(line), "member must be a list of tables: [[member]]"))?.iter()
         {
+            if self.is_plan {
+                // These placeholders remain if the table has no addresses. Names in `.invalid` never resolve.
+                let position = builder.file.members.len();
+                builder.member.peer = format!("member-{position}.invalid:{}", crate::PEER_PORT);
+                builder.member.client = format!("member-{position}.invalid:{}", crate::CLIENT_PORT);
+            }
             self.read_table("member", Some(table), builder)?;
             let member = std::mem::take(&mut builder.member);
             let line = self.line_of(table.span().start);
@@ -125,6 +133,7 @@ impl<'t> Document<'t> {
                 (None, Some(value)) => {
                     (Origin::Line(self.line_of(value.span().start)), setting.set(builder, value.get_ref()))
                 }
+                (None, None) if self.is_plan && section == "member" && ["peer", "client"].contains(&key) => continue,
                 // Keys of `[[member]]` have no defaults, so a missing key is an error unless the key is optional.
                 // `setting.write` formats the builder's value as TOML. It returns `None` for an optional key that is
                 // not set, so `Some` means here that the key is required.

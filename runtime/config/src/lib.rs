@@ -192,6 +192,21 @@ impl ClusterFile {
         Ok((Self::validate(builder, &document)?, document.resolved_settings))
     }
 
+    /// Like [`load`](Self::load), but for a cluster that is only planned: members may omit `peer` and `client`. They
+    /// then get placeholder addresses, so the result must not be used to run or to reach a member.
+    pub fn load_plan(path: &Path) -> Result<Self, ConfigError> {
+        let file = path.display().to_string();
+        let text = read_file(path)?;
+        if prototype::is_ini(&file, &text) {
+            return Err(prototype::rejection(&file, &text));
+        }
+        let variables = env_vars();
+        let mut document = Document::new(&file, &text, &variables);
+        document.is_plan = true;
+        let builder = document.read()?;
+        Self::validate(builder, &document)
+    }
+
     /// Checks the rules that involve several settings, and the limits that `iosdb_core` puts on their values.
     fn validate(builder: SettingsBuilder, document: &Document<'_>) -> Result<Self, ConfigError> {
         let SettingsBuilder { mut file, mut cluster, .. } = builder;

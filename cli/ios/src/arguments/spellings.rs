@@ -126,6 +126,7 @@ const OPTION_HINTS: &[(&str, &str, &str)] = &[
         "--peer-urls|--learner",
         "use ios member reserve ID --peer HOST:PORT, then: ios serve --id ID --join HOST:PORT",
     ),
+    (NO_COMMAND, "--id|--data", "to run a member, name the command first: ios serve --id 0 --init"),
     (ANY_COMMAND, "--hex", "-o json prints keys and values in hexadecimal if they are not UTF-8"),
     (
         ANY_COMMAND,
@@ -141,6 +142,20 @@ const OPTION_HINTS: &[(&str, &str, &str)] = &[
     ),
     (ANY_COMMAND, "--discovery-srv|--discovery-srv-name|--insecure-discovery|-d|-p|-u", USE_ENDPOINTS),
     (ANY_COMMAND, "--scan|--pattern", "to list keys: ios ls PREFIX --keys-only"),
+];
+
+/// Rows of (flags of the Go prototype, what to do instead). These flags have a single hyphen, so `clap` takes them for
+/// several short options, and would report only their first letter.
+const PROTOTYPE_FLAG_HINTS: &[(&str, &str)] = &[
+    ("-id", "to run a member: ios serve --id 0 --init"),
+    ("-config", "convert the file once with `ios config convert FILE ios.toml`, then use --config ios.toml"),
+    ("-disk", "to choose the data directory: ios serve --data DIR"),
+    ("-listen-peers|-listen-clients", "use the options --listen-peer and --listen-client of `ios serve`"),
+    ("-auto", "to run a workload: ios bench run --workload FILE"),
+    (
+        "-v|-vmodule|-logtostderr|-alsologtostderr|-stderrthreshold|-log_dir",
+        "the log always goes to standard error. For more detail, use --log debug",
+    ),
 ];
 
 const TXN_USAGE: &str = "the transaction is one argument: ios txn 'if version(A) = 0 then put A 1 else get A'";
@@ -159,6 +174,8 @@ const ARGUMENT_HINTS: &[(&str, &str)] = &[
 
 /// A wildcard that matches every command.
 const ANY_COMMAND: &str = "*";
+/// Matches a command line that names no command.
+const NO_COMMAND: &str = "";
 
 /// Whether `word` is one of `choices`, which are separated by `|`.
 fn is_one_of(word: &[u8], choices: &str) -> bool {
@@ -269,9 +286,34 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     Ok(line.into_iter().filter_map(translate_option).chain(after_options).collect())
 }
 
-/// Adds a hint to a parse error if `line` seems to be meant for `etcdctl` or `redis-cli`. `line` is already translated.
+/// An error with a hint for each flag of the Go prototype on `line`, or `None` if the line has no such flag.
+fn prototype_flag_error(line: &[OsString]) -> Option<Error> {
+    let mut first_flag = None;
+    let mut tips = String::new();
+    for word in line.iter().skip(1).filter_map(|word| word.to_str()).take_while(|word| *word != "--") {
+        let flag = word.split_once('=').map_or(word, |(flag, _)| flag);
+        if let Some((_, hint)) = PROTOTYPE_FLAG_HINTS.iter().find(|(flags, _)| is_one_of(flag.as_bytes(), flags)) {
+            first_flag.get_or_insert(flag);
+            if !tips.contains(hint) {
+                tips += &format!("  tip: {hint}\n");
+            }
+        }
+    }
+    let message = format!("'{}' is a flag of the Go prototype, which this version does not have", first_flag?);
+    Some(Error::raw(ErrorKind::UnknownArgument, format!("{message}\n\n{tips}")))
+}
+
+/// Adds a hint to a parse error if `line` seems to be meant for `etcdctl`, `redis-cli` or the Go prototype. `line` is
+/// already translated.
 pub fn with_translation_hint(root: &Command, line: &[OsString], mut error: Error) -> Error {
     let command = command_name(root, line);
+    // After other commands, such a word is more likely a key or a value.
+    if error.kind() == ErrorKind::UnknownArgument
+        && [NO_COMMAND, "serve", "init", "bench"].contains(&command)
+        && let Some(error) = prototype_flag_error(line)
+    {
+        return error;
+    }
     let mut tips = match error.get(ContextKind::Suggested) {
         Some(ContextValue::StyledStrs(tips)) => tips.clone(),
         _ => Vec::new(),

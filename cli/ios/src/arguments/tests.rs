@@ -58,6 +58,10 @@ fn every_duration_and_size_takes_units() {
         ("ios --timeout 0 count", "longer than zero"),
         ("ios lease grant 5M", "such as 500ms, 90s, 5m"),
         ("ios cluster set session_ttl=60", "a number and a unit"),
+        ("ios quorum f --round-trip a/b=8", "needs a unit, such as 8ms or 8s"),
+        ("ios quorum f --round-trip 0.2", "needs a unit, such as 0.2ms or 0.2s"),
+        ("ios quorum f --sync a=1ms,5", "needs a unit, such as 5ms or 5s"),
+        ("ios bench run --warm-up 500", "needs a unit, such as 500ms or 500s"),
         ("ios bench disk --size 1GB", "from 1 to 1000000 bytes"),
         ("ios bench run --seconds 1500ms", "in steps of 1s"),
     ] {
@@ -170,6 +174,24 @@ fn unsupported_commands_suggest_the_ios_equivalent() {
         let error = parse(&format!("ios {line}")).unwrap_err();
         assert!(error.starts_with("error: ") && error.contains(hint), "{line}: {error}");
     }
+}
+
+#[test]
+fn flags_of_the_prototype_get_a_hint() {
+    for (line, hint) in [
+        ("-id 0", "ios serve --id 0 --init"),
+        ("-id=0", "'-id' is a flag of the Go prototype"),
+        ("--id 0", "ios serve --id 0 --init"),
+        ("serve -id 0", "ios serve --id 0 --init"),
+        ("-id 0 -config server3.conf", "ios config convert"),
+        ("-disk /var/lib/ios", "--data DIR"),
+        ("-auto workload.conf", "--workload FILE"),
+        ("-logtostderr=true -v=1", "--log debug"),
+    ] {
+        let error = parse(&format!("ios {line}")).unwrap_err();
+        assert!(error.starts_with("error: ") && error.matches(hint).count() == 1, "{line}: {error}");
+    }
+    assert!(parse("ios put key -id").unwrap_err().contains("as a value"));
 }
 
 /// Asserts that two command lines parse to the same arguments.

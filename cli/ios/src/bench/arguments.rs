@@ -1,6 +1,6 @@
 //! The commands of `ios bench` and their options.
 
-use crate::options::{parse_duration_or_zero, parse_seconds, parse_size, parse_whole_units};
+use crate::options::{parse_duration_with_unit, parse_seconds, parse_size, parse_whole_units};
 use clap::{Args, Subcommand};
 use iosdb_core::Nanos;
 use iosdb_server::Persistence;
@@ -126,7 +126,7 @@ pub struct LoadOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub requests: Option<u64>,
     /// Time to run before measuring, such as 500ms; 0s for no warm-up
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration_or_zero)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration_with_unit)]
     pub warm_up: Nanos,
     /// Number of connections to the leader, shared by all clients
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]

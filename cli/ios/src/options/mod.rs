@@ -205,6 +205,15 @@ pub fn parse_duration_or_zero(text: &str) -> Result<Nanos, String> {
     units::duration_or_seconds(text).map_err(|error| error.to_string())
 }
 
+/// Parses a duration that must have a unit, unless it is 0. This is for values that people often give in milliseconds,
+/// where reading a bare number as seconds would be wrong by a factor of 1000.
+pub fn parse_duration_with_unit(text: &str) -> Result<Nanos, String> {
+    units::duration(text).map_err(|error| match units::duration_or_seconds(text) {
+        Ok(_) => format!("the number needs a unit, such as {0}ms or {0}s", text.trim()),
+        Err(_) => error.to_string(),
+    })
+}
+
 /// Like [`parse_duration_or_zero`], but zero is an error.
 pub fn parse_positive_duration(text: &str) -> Result<Nanos, String> {
     match parse_duration_or_zero(text)? {

@@ -91,7 +91,7 @@ fn a_quorum_system_is_explained_and_an_unsafe_one_is_rejected_with_two_disjoint_
         String::from_utf8(output.stdout).unwrap()
     };
     let text = explain(&["grid:2x3", "-n", "6"]);
-    assert!(text.starts_with("lose any 1 member "), "{text}");
+    assert!(text.starts_with("IF THIS FAILS ") && text.contains("\nany 1 member "), "{text}");
     let text = explain(&["strict majority", "-n", "5", "--output", "json"]);
     assert!(text.contains("\"quorum\":\"majority\"") && text.contains("\"failures_survived\":2"), "{text}");
     assert_rejected(&["quorum", "majority"], 2, &["ios quorum majority -n 3"]);

@@ -177,7 +177,10 @@ fn reducing_fault_tolerance_needs_force_and_is_reported() {
         doctor_diagnostics(cluster).iter().any(|(_, problem)| problem.contains("survives no failure"))
     };
     assert_failures_survived(&cluster, 1);
-    eventually("round trips are measured", || cluster.ios(&["quorum"]).matches(" ms at n").count() == 3);
+    eventually("round trips are measured", || {
+        let report = cluster.ios(&["quorum"]);
+        report.lines().any(|row| row.starts_with("nothing ") && row.matches(" ms").count() == 3)
+    });
     for quorum in ["quorum=all-in", "quorum=one-in"] {
         assert_command_rejected(&mut cluster.command(&["cluster", "set", quorum]), 4, &["no failure", "--force"]);
     }
@@ -200,7 +203,7 @@ fn reducing_fault_tolerance_needs_force_and_is_reported() {
     let follower = (cluster.leader() + 1) % 3;
     cluster.kill(follower);
     assert_failures_survived(&cluster, 0);
-    assert!(cluster.ios(&["quorum"]).contains(&format!("n{follower} counts as lost: it does not answer")));
+    assert!(cluster.ios(&["quorum"]).contains(&format!("n{follower} counts as failed: it does not answer")));
     assert!(doctor_report(&cluster).contains("note     the cluster survives no further failure"));
     let removal_output = cluster.command(&["member", "remove", &follower.to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&removal_output.stderr).contains("will survive no failure"), "{removal_output:?}");

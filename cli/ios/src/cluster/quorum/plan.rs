@@ -3,7 +3,7 @@
 use super::Quorum;
 use crate::{
     exit::{CommandError, Exit},
-    options::parse_duration_or_zero,
+    options::parse_duration_with_unit,
 };
 use iosdb_admin::survival::ClusterSurvival;
 use iosdb_config::ClusterFile;
@@ -20,8 +20,8 @@ const DELAY_MAX: Nanos = Nanos::secs(60);
 /// Parses `WHERE=TIME`, or `TIME` with an empty `WHERE`.
 pub(super) fn parse_delay(text: &str) -> Result<(String, Nanos), String> {
     let (location, time) = text.split_once('=').unwrap_or(("", text));
-    let time = Some(parse_duration_or_zero(time)?).filter(|time| *time <= DELAY_MAX);
-    Ok((location.to_owned(), time.ok_or(format!("a delay is at most {DELAY_MAX}"))?))
+    let time = Some(parse_duration_with_unit(time)?).filter(|time| *time <= DELAY_MAX);
+    Ok((location.to_owned(), time.ok_or(format!("a delay can be at most {DELAY_MAX}"))?))
 }
 
 fn usage_error(message: impl ToString) -> CommandError {
@@ -39,7 +39,7 @@ pub(super) fn planned_cluster(plan: &str, arguments: &Quorum) -> Result<ClusterS
     if plan.parse::<QuorumSpec>().is_ok() && !Path::new(plan).exists() {
         return Err(usage_error(format!("a quorum system needs the number of members: ios quorum {plan} -n 3")));
     }
-    let file = ClusterFile::load(Path::new(plan))?;
+    let file = ClusterFile::load_plan(Path::new(plan))?;
     with_delays(file.layout(), &file.options, arguments)
 }
 
@@ -77,11 +77,15 @@ fn delays_from_arguments(layout: &Layout, Quorum { round_trip, sync, .. }: &Quor
         for other in layout.members().iter().filter(|other| *other > member) {
             let time = match (zone_of(member), zone_of(other)) {
                 (a, b) if a == b => lookup(round_trip, "").unwrap_or(LOCAL_ROUND_TRIP),
-                ("", _) => return Err(format!("{member} has no zone, so its round trips are unknown; give it one")),
-                (_, "") => return Err(format!("{other} has no zone, so its round trips are unknown; give it one")),
+                ("", _) => {
+                    return Err(format!("{member} has no zone, so its round-trip times are unknown; set its `zone`"));
+                }
+                (_, "") => {
+                    return Err(format!("{other} has no zone, so its round-trip times are unknown; set its `zone`"));
+                }
                 (a, b) => lookup(round_trip, &format!("{a}/{b}"))
                     .or(lookup(round_trip, &format!("{b}/{a}")))
-                    .ok_or(format!("each pair of zones needs a round trip; add --round-trip {a}/{b}=TIME"))?,
+                    .ok_or(format!("each pair of zones needs a round-trip time; add --round-trip {a}/{b}=TIME"))?,
             };
             delays.round_trips.insert((member, other), time);
         }

@@ -69,13 +69,13 @@ fn topology_lines(survival: &ClusterSurvival, zones: &[(String, NodeSet)]) -> Re
         let names: String = to_simulator_ids(survival, *ids).iter().map(|id| format!("{id},")).collect();
         members.push(format!("{zone}={names}c{client}"));
         let sync = median(ids.iter().filter_map(|id| delays.syncs.get(&id).copied()));
-        let sync = sync.ok_or(format!("no member of {zone} works, so its delays are unknown; see `ios doctor`"))?;
+        let sync = sync.ok_or(format!("{zone} has no working member, so its delays are unknown; run `ios doctor`"))?;
         syncs.push(format!("{zone}={sync}"));
         fastest_sync = fastest_sync.min(sync);
         for (other, other_ids) in &zones[..client] {
             let time = median(round_trips(*ids, *other_ids));
             let time =
-                time.ok_or(format!("{other} and {zone} have not measured their round trip; see `ios doctor`"))?;
+                time.ok_or(format!("{other} and {zone} have not measured their round-trip time; run `ios doctor`"))?;
             trips.push(format!("{other}/{zone}={time}"));
         }
     }

@@ -28,7 +28,7 @@ fn plan(quorum: &str, members: &str, options: &str) -> Result<ClusterSurvival, C
 }
 
 fn assert_report(cluster: &ClusterSurvival, expect: Expect) {
-    expect.assert_eq(&(to_lines(cluster).join("\n") + "\n"));
+    expect.assert_eq(&to_text(cluster));
 }
 
 const DISTANT_COPY: &str = "west:voter west:voter west:voter east:reader east:reader east:reader";
@@ -39,11 +39,16 @@ fn a_distant_copy_costs_nothing_and_is_behind() {
     assert_report(
         &cluster,
         expect![[r#"
-            lose any 1 member              goes on
-            lose 2 members, such as n1 n2  stops; a takeover loses the last writes
-            lose east                      goes on
-            lose west                      stops; a takeover loses the last writes (east is 40 ms behind)
-            a write takes 2.2 ms in west, 62 ms in east
+            IF THIS FAILS             THE CLUSTER    ACKNOWLEDGED WRITES
+            any 1 member              keeps running  are safe
+            2 members, such as n1 n2  stops          the latest may be lost
+            zone east                 keeps running  are safe
+            zone west                 stops          the latest may be lost (east is 40 ms behind)
+
+            Estimated time of a write, by the location of the client:
+            IF THIS FAILS  LEADER  FROM east  FROM west
+            nothing        west    62 ms      2.2 ms
+            zone east      west    -          2.2 ms
         "#]],
     );
     assert_eq!(to_json(&cluster)["writes"][0]["takes_ns"], json!({ "west": 2_200_000, "east": 62_200_000 }));
@@ -52,11 +57,16 @@ fn a_distant_copy_costs_nothing_and_is_behind() {
     assert_report(
         &cluster,
         expect![[r#"
-            n3 counts as lost: it does not answer
-            lose 1 more member, such as n1  stops; a takeover loses the last writes
-            lose east                       goes on
-            lose west                       stops; a takeover loses the last writes (east is 4000 ms behind)
-            a write takes 2.2 ms in west, 62 ms in east
+            n3 counts as failed: it does not answer
+            IF THIS FAILS              THE CLUSTER    ACKNOWLEDGED WRITES
+            1 more member, such as n1  stops          the latest may be lost
+            zone east                  keeps running  are safe
+            zone west                  stops          the latest may be lost (east is 4000 ms behind)
+
+            Estimated time of a write, by the location of the client:
+            IF THIS FAILS  LEADER  FROM east  FROM west
+            nothing more   west    62 ms      2.2 ms
+            zone east      west    -          2.2 ms
         "#]],
     );
 }
@@ -68,34 +78,80 @@ fn each_effect_of_a_failure_is_described() {
     assert_report(
         &plan("non-strict-majority", pairs, far).unwrap(),
         expect![[r#"
-            lose any 1 member              goes on
-            lose 2 members, such as n1 n2  stops once it needs a new leader; a takeover loses the last writes
-            lose a                         goes on
-            lose b                         goes on
-            lose c                         goes on
-            lose d                         goes on
-            a write takes 11 ms in a, 21 ms in b, 91 ms in c, 91 ms in d
+            IF THIS FAILS             THE CLUSTER                 ACKNOWLEDGED WRITES
+            any 1 member              keeps running               are safe
+            2 members, such as n1 n2  stops at the next election  the latest may be lost
+            zone a                    keeps running               are safe
+            zone b                    keeps running               are safe
+            zone c                    keeps running               are safe
+            zone d                    keeps running               are safe
+
+            Estimated time of a write, by the location of the client:
+            IF THIS FAILS  LEADER  FROM a  FROM b  FROM c  FROM d
+            nothing        a       11 ms   21 ms   91 ms   91 ms
+            zone a         b       -       81 ms   161 ms  161 ms
+            zone a         c       -       91 ms   11 ms   21 ms
+            zone a         d       -       91 ms   21 ms   11 ms
+            zone b         a       81 ms   -       161 ms  161 ms
+            zone c         a       11 ms   21 ms   -       91 ms
+            zone d         a       11 ms   21 ms   91 ms   -
         "#]],
     );
     assert_report(
         &plan("fixed:3", "a:voter a:voter b:voter b:voter", "--round-trip a/b=9ms").unwrap(),
         expect![[r#"
-            lose any 1 member                 goes on
-            lose 2 members, such as n1 n2     stops without loss
-            lose 3 members, such as n1 n2 n3  stops; a takeover loses the last writes
-            lose a                            stops without loss
-            lose b                            stops without loss
-            a write takes 10 ms in a, 19 ms in b while a leads
-            a write takes 10 ms in b, 19 ms in a while b leads
+            IF THIS FAILS                THE CLUSTER    ACKNOWLEDGED WRITES
+            any 1 member                 keeps running  are safe
+            2 members, such as n1 n2     stops          are safe
+            3 members, such as n1 n2 n3  stops          the latest may be lost
+            zone a                       stops          are safe
+            zone b                       stops          are safe
+
+            Estimated time of a write, by the location of the client:
+            IF THIS FAILS  LEADER  FROM a  FROM b
+            nothing        a       10 ms   19 ms
+            nothing        b       19 ms   10 ms
         "#]],
     );
     assert_report(
         &plan("majority", ":voter", "--sync 3ms").unwrap(),
         expect![[r#"
-            lose 1 member, such as n1  stops; only a backup is left
-            a write takes 3.0 ms at n1
+            IF THIS FAILS         THE CLUSTER  ACKNOWLEDGED WRITES
+            1 member, such as n1  stops        survive only in backups
+
+            Estimated time of a write, by the location of the client:
+            IF THIS FAILS  LEADER  FROM n1
+            nothing        n1      3.0 ms
         "#]],
     );
+}
+
+#[test]
+fn the_loss_of_a_zone_can_slow_writes_down() {
+    let delays = "--round-trip a/b=8ms,a/c=90ms,b/c=90ms";
+    let mut cluster = plan("majority", "a:voter b:voter c:voter", delays).unwrap();
+    cluster.leader = Some(NodeId(1));
+    let report = to_json(&cluster);
+    assert_eq!(report["writes"][0]["takes_ns"]["a"], 9_000_000);
+    // The leader stays, but has to wait for the distant zone.
+    let without_b = json!([{ "leader": 1, "takes_ns": { "a": 91_000_000, "c": 181_000_000 } }]);
+    assert_eq!(report["zones"]["b"]["writes"], without_b);
+    // Either survivor may succeed the leader.
+    assert_eq!(report["zones"]["a"]["writes"].as_array().unwrap().len(), 2);
+    let stopping = to_json(&plan("majority", "a:voter a:voter b:voter", "--round-trip a/b=8ms").unwrap());
+    assert_eq!(stopping["zones"]["a"]["writes"], json!([]));
+}
+
+#[test]
+fn a_plan_needs_no_addresses() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("plan.toml");
+    let members = r#"{ id = 0, zone = "a" }, { id = 1, zone = "a" }, { id = 2, zone = "b", peer = "b:7100" }"#;
+    std::fs::write(&path, format!("member = [{members}]")).unwrap();
+    let arguments = Command::parse_from(["quorum", "plan.toml", "--round-trip", "a/b=8ms"]).quorum;
+    let from_file = plan::planned_cluster(path.to_str().unwrap(), &arguments).unwrap();
+    assert_eq!(to_json(&from_file)["zones"]["a"]["members"], json!([0, 1]));
+    assert!(iosdb_config::ClusterFile::load(&path).is_err(), "a member cannot run without addresses");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Parses the fault commands of `ios dev`, which have the same syntax as the faults in the simulator's scenarios.
 
-use crate::options::parse_positive_duration;
+use crate::options::{parse_duration_with_unit, parse_positive_duration};
 use iosdb_core::Nanos;
 
 pub const EXAMPLES: &str =
@@ -39,9 +39,7 @@ impl MemberFault {
         let line = line.replace('|', " | ");
         let mut words = Vec::from_iter(line.split_whitespace());
         let fault_duration = words.pop_if(|word| word.starts_with("for="));
-        let fault_duration = fault_duration
-            .map(|word| parse_positive_duration(&word[4..]).map_err(|reason| format!("{word}: {reason}")))
-            .transpose()?;
+        let fault_duration = fault_duration.map(parse_fault_duration).transpose()?;
         let (name, members) = words.split_first().unwrap_or((&"", &[]));
         let action = match *name {
             "restart" | "resume" | "heal" if fault_duration.is_some() => {
@@ -83,6 +81,13 @@ fn parse_target(word: &str, others: &str, nodes: u8) -> Result<Target, String> {
     }
 }
 
+/// Parses `for=TIME`. As in a scenario, the time needs a unit.
+fn parse_fault_duration(argument: &str) -> Result<Nanos, String> {
+    let time = argument.trim_start_matches("for=");
+    let duration = parse_duration_with_unit(time).and_then(|_| parse_positive_duration(time));
+    duration.map_err(|reason| format!("{argument}: {reason}"))
+}
+
 fn target_choices(others: &str, nodes: u8) -> String {
     Vec::from_iter((0..nodes).map(|id| format!("n{id}"))).join(", ") + ", leader, follower, " + others
 }
@@ -101,6 +106,7 @@ mod tests {
             ("partition n0|all", "n0, n1, leader, follower, rest"),
             ("partition n0 n1 |", "partition leader | rest"),
             ("crash n0 for=soon", "for=soon: "),
+            ("crash n0 for=500", "for=500: the number needs a unit, such as 500ms or 500s"),
             ("restart n0 for=1s", "takes no `for=`"),
         ] {
             let error = MemberFault::parse(line, 2).unwrap_err();
