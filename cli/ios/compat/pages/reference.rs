@@ -87,8 +87,8 @@ fn console_page_exports_a_certificate() {
 }
 
 #[test]
-fn users_page_sets_a_lost_root_password() {
-    let [passwd] = marked_blocks("docs/operations/users.md");
+fn disasters_page_sets_a_lost_root_password() {
+    let [passwd] = marked_blocks("docs/operations/disasters.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("ios.toml", "[[member]]\nid = 0\npeer = \"127.0.0.1:7100\"\nclient = \"127.0.0.1:7200\"\n");
     terminal

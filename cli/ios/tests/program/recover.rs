@@ -5,12 +5,12 @@ use crate::fixture::{
     Cluster, IOS,
     backups::restore_cluster,
     clean_environment, eventually,
-    pages::{code_block_lines, suggested_commands},
+    pages::{marked_blocks, suggested_commands},
 };
 use rustix::process::Signal;
 use std::{fs, process::Command};
 
-const PAGE: &str = include_str!("../../../../docs/operations/recovery.md");
+const PAGE: &str = include_str!("../../../../docs/operations/disasters.md");
 
 /// Runs a line in a shell, and returns its output and exit code.
 fn run_shell(cluster: &Cluster, line: &str) -> (String, i32) {
@@ -46,7 +46,8 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
         cluster.kill(id);
         fs::remove_dir_all(cluster.data(id)).unwrap();
     }
-    let page = code_block_lines(PAGE, "sh");
+    let blocks = marked_blocks::<4>("docs/operations/disasters.md");
+    let page: Vec<&str> = blocks.iter().flat_map(|block| block.lines()).collect();
     let [seal, build, accept_loss, move_data, restore, _serve] = page[..] else {
         panic!("unexpected commands: {page:?}")
     };
@@ -84,7 +85,7 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     let suggested = suggested_next_commands(&printed)[0];
     assert!(
         suggested.ends_with(documented.split_once(&config).unwrap().1),
-        "the advice differs from docs/operations/recovery.md: {printed}"
+        "the advice differs from docs/operations/disasters.md: {printed}"
     );
     let printed = run_ok(&cluster, suggested);
     assert_eq!(suggested_next_commands(&printed).len(), 3, "a command for each member: {printed}");

@@ -252,7 +252,7 @@ fn planned_switch_moves_votes_and_leader_to_the_other_site_and_back() {
 
 #[test]
 fn readers_take_over_from_a_lost_zone() {
-    let [command] = marked_blocks(PAGE);
+    let [command] = marked_blocks("docs/operations/disasters.md");
     let mut cluster = start_site_and_copy();
     (0..2).for_each(|id| cluster.kill(id));
     eventually("all miss the leader", || {

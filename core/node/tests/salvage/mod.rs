@@ -1,5 +1,5 @@
 //! The only member of a cluster loses its identity file, or gets an old version of it. The simulator's fault budget
-//! does not allow that. See `docs/reference/faults.md` and `docs/operations/recovery.md`.
+//! does not allow that. See `docs/reference/faults.md` and `docs/operations/disasters.md`.
 
 use crate::fixture::*;
 use iosdb_core::{

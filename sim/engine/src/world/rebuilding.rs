@@ -2,7 +2,7 @@
 //!
 //! Some runs include this check, both at random times during the faults and at the end of the run. The check copies a
 //! random set of disks, as if all members had stopped at once. It *seals* each copy, which marks the disk so that its
-//! member never votes again, and then reads the copies. These guarantees of `docs/operations/recovery.md` are checked:
+//! member never votes again, and then reads the copies. These guarantees of `docs/operations/disasters.md` are checked:
 //! - No member starts from a sealed disk.
 //! - Executing the logs on these disks gives the same results as the members got.
 //! - If the disks are intact and their members contain a phase 1 quorum, the recovery is *complete*: it needs no
