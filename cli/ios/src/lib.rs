@@ -52,7 +52,7 @@ pub const UNOPTIMISED_WARNING: &str =
 pub fn main() -> ExitCode {
     allocator::keep_free_memory();
     output::detect_terminals();
-    let result = match etcd::etcd_flags_if_invoked() {
+    let result = match etcd::etcd_flags_if_invoked(|name| Arguments::command().find_subcommand(name).is_some()) {
         Some(flags) => etcd::run(flags),
         None => run(Arguments::read()).map_err(connection::with_tls_hint),
     };

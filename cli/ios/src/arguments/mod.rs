@@ -180,27 +180,31 @@ pub enum Command {
     /// Format a data directory for one member of a new cluster
     #[command(before_help = "Example:\n  ios init --id 0 --config ios.toml --data /var/lib/ios")]
     Init(MemberArguments),
-    /// Run one member
+    /// Run one member of a cluster
     #[command(before_help = "Examples:\n  ios serve --id 0 --config ios.toml --data /var/lib/ios\n  \
                              ios serve --id 0 --init        a cluster of one, data in ./ios-data-0")]
     Serve(Serve),
-    /// Run one member with the flags, variables or configuration file of etcd
+    /// Run one member with etcd's flags, environment variables or configuration file
     ///
-    /// Under the name `etcd`, this program does the same. `ios etcd --help` lists the flags.
+    /// The binary behaves the same way if it is installed under the name `etcd`. `ios etcd --help` lists the flags.
     #[command(before_help = "Example:\n  ios etcd --name a --data-dir /var/lib/etcd")]
     Etcd {
         /// The flags of etcd
         #[arg(allow_hyphen_values = true)]
         flags: Vec<OsString>,
     },
-    /// Run a whole cluster on this machine, alone or for one command
+    /// Run a local cluster for development and tests
+    ///
+    /// The cluster runs until you press Ctrl-C. If you give a command after `--`, the cluster runs only until that
+    /// command exits.
     #[command(before_help = "Examples:\n  ios dev -n 3\n  ios dev -n 5 --base-port 9000 --data ./cluster\n  \
                              ios dev --faults -- pytest")]
     Dev(Dev),
     /// Open the interactive client
     ///
-    /// On a terminal, `help` lists the commands, and Tab completes commands and keys. In a pipe, each line is one
-    /// command and gets one answer. A line that fails does not stop the rest; the exit code is that of the worst line.
+    /// On a terminal, `help` lists the commands, and Tab completes commands and keys. If the input is a pipe, each line
+    /// is one command and produces one response. The remaining lines still run after a line has failed, and the exit
+    /// code reports the most severe failure.
     #[command(before_help = "Examples:\n  ios repl\n  printf 'update A 1\\nget A\\n' | ios repl")]
     Repl,
     #[command(flatten)]
@@ -209,25 +213,31 @@ pub enum Command {
     Locking(LockingCommand),
     #[command(flatten)]
     Internal(InternalCommand),
-    /// Show the state and the first problem of every member
+    /// Show the state of every member, and the first problem that each member has
+    ///
+    /// ROLE says whether a member is the leader or a follower. VIEW identifies the current leadership, like a term in
+    /// Raft. COMMITTED and APPLIED are positions in the replicated log. LAG is the number of committed log entries that
+    /// the member has not applied yet. `-o wide` adds more columns, and `ios doctor` lists all problems.
     #[command(before_help = "Examples:\n  ios status\n  ios status -o wide\n  \
                              ios status --endpoints 10.0.0.1:7200    one member is enough")]
     Status,
     #[command(flatten)]
     Usage(UsageCommand),
-    /// Open the web console, with the certificate and the user of this command
+    /// Open the web console in a browser
     ///
-    /// The console is served on 127.0.0.1 until Ctrl-C, and only to browsers that have opened a printed link. If a
-    /// member fails, it moves to another one.
+    /// The console accesses the cluster with the certificate and the user that you give to this command. It is served
+    /// on 127.0.0.1 until you press Ctrl-C, and only to browsers that have opened a link that the command printed. If a
+    /// member fails, the console switches to another member.
     #[command(before_help = "Examples:\n  ios ui\n  ios ui --no-open --port 7300")]
     Ui(crate::ui::Ui),
-    /// Check that every member is healthy and that the cluster commits writes
+    /// Check that every member is healthy and that the cluster can commit writes
     ///
-    /// The exit code is 0 if all is well, 8 if a member is unhealthy, and 6 if the cluster does not commit.
+    /// The exit code is 0 if the cluster is healthy, 8 if a member is unhealthy, and 6 if the cluster cannot commit
+    /// writes.
     #[command(before_help = "Examples:\n  ios health\n  ios health --timeout 2s -o json    for a monitor\n  \
                              systemctl restart ios && ios health --wait")]
     Health {
-        /// Check again until all is well, for at most this long [default: 60s]
+        /// Repeat the check until the cluster is healthy, for at most this long [default: 60s]
         #[arg(
             long,
             value_name = "TIME",
@@ -236,53 +246,60 @@ pub enum Command {
             value_parser = parse_positive_duration
         )]
         wait: Option<Nanos>,
-        /// Only ask whether the member with this `metrics` address is ready, as /readyz does. This needs no
-        /// certificate and commits nothing, so it suits the health check of a container
+        /// Only check whether the member with this `metrics` address is ready, as /readyz does. This check needs no
+        /// certificate and writes nothing, so it is suitable as the health check of a container
         #[arg(long, value_name = "HOST:PORT", value_parser = crate::options::parse_address, conflicts_with = "wait")]
         probe: Option<String>,
     },
-    /// Find current and imminent problems, and print how to solve each
+    /// Find current and imminent problems, and print how to fix them
     ///
-    /// The exit code is 0 if there are none, 8 if there are some, and 6 if the cluster does not commit.
+    /// The exit code is 0 if there are no problems, 8 if there are problems, and 6 if the cluster cannot commit writes.
     #[command(before_help = "Examples:\n  ios doctor\n  ios doctor -o simple | grep ^error")]
     Doctor {
-        /// Instead, check who can access the data: TLS at every port, and file permissions on this machine
+        /// Run security checks instead: TLS on every port, and file permissions on this machine
         #[arg(long)]
         security: bool,
     },
-    /// Save the state of a running cluster to a file or to S3, once or continuously
+    /// Back up a running cluster to a file or to S3, once or continuously
     ///
-    /// The file holds every write that was acknowledged before the command began. A truncated or damaged file is
-    /// always rejected.
+    /// The backup contains every write that was acknowledged before the command started. A truncated or corrupt backup
+    /// is always rejected when it is read.
     #[command(before_help = "Examples:\n  ios backup ios.backup\n  \
                              ios backup --every 1h --keep 24 /backups/ios.backup\n  \
                              ios backup --follow s3://bucket/ios --keep-for 7d\n  \
                              ios backup inspect ios.backup")]
     Backup(Backup),
-    /// Format a data directory from a backup, for one member of a new cluster
+    /// Create the data directory of one member of a new cluster from a backup
     ///
-    /// Run this for every member, with the same file, then start them. Revisions and fencing tokens continue at a
-    /// number derived from the wall clock, so none is issued twice if the clocks are correct. Leases keep their keys
-    /// and get new ids, and their TTLs restart.
+    /// Run this command for every member, with the same backup, and then start the members.
+    ///
+    /// Revisions and fencing tokens continue from a number that is derived from the wall clock, so no number is issued
+    /// twice as long as the clocks are correct. Leases keep their keys, but they get new ids and their TTLs restart.
     #[command(before_help = "Examples:\n  ios restore ios.backup --id 0 --config ios.toml --data /var/lib/ios\n  \
                              ios restore s3://bucket/ios --at 2026-12-28T11:40Z --id 0")]
     Restore(Restore),
-    /// Check whether Ios can take over from an etcd, before a migration
+    /// Check an etcd cluster before migrating it to Ios
     ///
-    /// Shows the memory and the disk space that each member needs, and every limit or unsupported feature that applies.
-    /// Nothing is changed, and the data need not fit into the memory of this machine. A running etcd sends one
-    /// snapshot, as for a backup, for which TMPDIR or /var/tmp needs room. The exit code is 0 if Ios can take over, and
-    /// 8 if something has to be changed first.
+    /// The command shows how much memory and disk space each member needs, and lists every limit or unsupported feature
+    /// that affects this cluster. It changes nothing, and the data does not have to fit into this machine's memory.
+    ///
+    /// From a running etcd, the command downloads one snapshot, as a backup would, so TMPDIR or /var/tmp needs enough
+    /// free space. The exit code is 0 if Ios can replace this etcd, and 8 if you have to change something first.
     #[command(before_help = "Examples:\n  ios preflight --etcd http://10.0.0.7:2379\n  \
                              ios preflight etcd.db --memory 2GiB --disk 20GiB\n  \
                              ios preflight etcd.db -- --config-file /etc/etcd/etcd.yaml")]
     Preflight(Preflight),
-    /// Make a new cluster from the disks that are left when a quorum is lost for good
+    /// Create a new cluster from the surviving data directories, after a permanent loss of quorum
     ///
-    /// It also saves the writes of a member in quarantine, while the others run. Stop it, run `build` on its
-    /// directory, and follow that until the file is written. Do not restore the file, but compare
-    /// `ios export --archive recovered.ios` with `ios export`, and write what is missing. Then move the old
-    /// directory aside, and start its member: as a service, or with `--join HOST:PORT --replace`.
+    /// You can also use these commands to rescue writes from a quarantined member while the other members keep running:
+    ///
+    /// 1. Stop the member, run `ios recover build` on its data directory, and follow the printed instructions until the
+    ///    file is written. Do not restore that file.
+    ///
+    /// 2. Compare the output of `ios export --archive recovered.ios` with the output of `ios export`, and write the
+    ///    missing keys to the cluster.
+    ///
+    /// 3. Move the old data directory aside. Start the member as a service, or with `--join HOST:PORT --replace`.
     #[command(subcommand)]
     #[command(before_help = "On the member with the newest data, which `ios doctor` names:\n  \
                              ios recover takeover /var/lib/ios\n\
@@ -302,22 +319,25 @@ pub enum Command {
     /// Show or change the configuration of the running cluster
     #[command(subcommand)]
     Cluster(Cluster),
-    /// List, add, remove or move members, set their roles, or replace a lost disk
+    /// List, add, remove, move or replace members, or set their roles
     #[command(subcommand)]
     Member(MemberCommand),
     #[command(flatten)]
     Users(UsersCommand),
-    /// Show which losses the cluster survives, and how long a write takes in each zone
+    /// Show which failures a cluster survives, and how long writes take before and after a zone fails
     ///
-    /// The members of a running cluster measure their round trips and syncs. Those that are down or behind count as
-    /// lost. For a file, give the delays.
+    /// For a running cluster, the estimates use the round-trip and disk sync times that the members have measured.
+    /// Members that are down or lagging count as failed.
+    ///
+    /// To plan a cluster, give a configuration file, and the round-trip time between each pair of zones. In this file,
+    /// each member needs only an `id`, and optionally a `zone` and a `role`.
     #[command(before_help = "Examples:\n  ios quorum\n  ios quorum ios.toml --round-trip east/west=60ms\n  \
                              ios quorum --scenario > rehearsal.ios\n  ios quorum grid:2x3 -n 6")]
     Quorum(Quorum),
     /// Show, check, create or convert a configuration file
     #[command(subcommand)]
     Config(Config),
-    /// Make, list, renew and revoke certificates for members and clients
+    /// Create, list, renew and revoke certificates for members and clients
     Tls(Certificates),
     /// Show the contents of a stopped member's data directory
     #[command(before_help = "Examples:\n  ios inspect /var/lib/ios\n  ios inspect ios-data-0 -o json")]
@@ -325,7 +345,7 @@ pub enum Command {
         /// The data directory
         data: PathBuf,
     },
-    /// Check a stopped member's data directory for damage; exit with 8 if there is any
+    /// Check a stopped member's data directory for corruption; exit with 8 if any is found
     #[command(before_help = "Example:\n  ios fsck /var/lib/ios")]
     Fsck {
         /// The data directory
@@ -335,13 +355,13 @@ pub enum Command {
     #[command(before_help = "Examples:\n  source <(ios completion bash)\n  \
                              ios completion fish > ~/.config/fish/completions/ios.fish")]
     Completion {
-        /// The shell to complete for
+        /// The shell for which to print the script
         shell: Shell,
     },
     /// Write the man pages into a directory, for packages
     #[command(hide = true)]
     Manual { directory: PathBuf },
-    /// Measure disks, writes, and a cluster under load
+    /// Benchmark a disk, single writes, or a cluster under load
     #[command(subcommand)]
     Bench(Bench),
     /// Print the version

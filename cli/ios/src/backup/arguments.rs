@@ -21,30 +21,30 @@ pub struct Backup {
     /// backup is complete
     #[arg(required = true, value_name = "TARGET")]
     pub file: Option<PathBuf>,
-    /// Copy the local state of one member, even if the cluster has no quorum. The latest writes may be missing
+    /// Back up the local state of one member, even if the cluster has no quorum. The latest writes may be missing
     #[arg(long)]
     pub stale: bool,
     /// Keep running and take a backup at this interval, each in a new file. With --follow, the default is 1h
     #[arg(long, value_name = "TIME", value_parser = parse_positive_duration)]
     pub every: Option<Nanos>,
-    /// Write a new file with the date in its name, then delete all such files except the newest N
+    /// Put the date into the name of the new file, and keep only the newest N such files. Older files are deleted
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
-    /// Keep running and store every change, so that `ios restore --at` can go back to any moment
+    /// Keep running and store every change in an archive, so that `ios restore --at` can restore any point in time
     #[arg(long, conflicts_with_all = ["stale", "keep"])]
     pub follow: bool,
-    /// With --follow: how far back a restore must be able to go, such as 7d. Files that are no longer needed for that
-    /// are deleted
+    /// With --follow: keep enough files to restore any point in time within this period, such as 7d. Files that are no
+    /// longer needed are deleted
     #[arg(long, value_name = "TIME", value_parser = parse_positive_duration, requires = "follow")]
     pub keep_for: Option<Nanos>,
     /// With --follow: store new changes at this interval, by default 2s
     #[arg(long, value_name = "TIME", value_parser = parse_positive_duration, requires = "follow")]
     pub flush_every: Option<Nanos>,
-    /// Encrypt for this public key from `age-keygen`. May be repeated
+    /// Encrypt the backup with this public key from `age-keygen`. May be repeated
     #[arg(long, value_name = "KEY", value_parser = Recipient::parse)]
     pub recipient: Vec<Recipient>,
-    /// Make the cluster warn once its last backup is this old; 0 for never. The default depends on how often backups
-    /// are taken
+    /// Make the cluster raise a warning when its latest backup is older than this; 0 turns the warning off. The default
+    /// depends on how often backups are taken
     #[arg(long, value_name = "TIME", value_parser = parse_duration_or_zero, conflicts_with = "stale")]
     pub warn_after: Option<Nanos>,
     #[command(subcommand)]
@@ -53,7 +53,7 @@ pub struct Backup {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum BackupCommand {
-    /// Check every byte of a backup or an archive, and show its contents and its gaps
+    /// Verify a backup or an archive completely, and show what it contains and which periods are missing
     #[command(before_help = "Example:\n  ios backup inspect ios.backup")]
     Inspect {
         /// A file, a directory, s3://BUCKET/PATH, or - for standard input
@@ -70,36 +70,36 @@ pub struct Restore {
     /// members
     #[arg(value_name = "TARGET")]
     pub file: PathBuf,
-    /// Restore an archive's state at this revision, time or age, instead of its newest state
+    /// Restore an archive as it was at this revision, time or age. By default, its newest state is restored
     #[arg(long, value_name = "WHEN")]
     pub at: Option<PointInTime>,
     #[command(flatten)]
     pub identity: Identity,
     #[command(flatten)]
     pub member: MemberArguments,
-    /// Leave out the leases and their keys, so that all locks are free at once. Use this option for all members or for
-    /// none
+    /// Do not restore leases and their keys, so that all locks are free immediately. Use this option either for all
+    /// members or for none
     #[arg(long)]
     pub drop_leases: bool,
-    /// Prepare --data for `ios etcd`, which takes the members from its flags. The files of a stopped etcd there move to
-    /// member/etcd-snap.old.1 and member/etcd-wal.old.1
+    /// Prepare the data directory for `ios etcd`, which takes the member list from its flags. If the directory holds
+    /// the files of a stopped etcd, they are moved to member/etcd-snap.old.1 and member/etcd-wal.old.1
     #[arg(long, requires = "data", conflicts_with = "drop_leases")]
     pub for_etcd: bool,
-    /// Restore even if the data exceeds the quota that the memory, the disk and the settings of this machine give. The
-    /// cluster then rejects writes that add data, until enough keys are deleted
+    /// Restore even if the data exceeds the quota, which depends on this machine's memory, disk space and settings. The
+    /// cluster then rejects writes that add data, until you have deleted enough keys
     #[arg(long, env = crate::quota::IGNORE_VARIABLE)]
     pub ignore_quota: bool,
 }
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct Identity {
-    /// The file from `age-keygen` with the secret key of an encrypted backup
+    /// Decrypt the backup with the secret key in this file, as written by `age-keygen`
     #[arg(long, value_name = "FILE", env = "IOS_IDENTITY")]
     identity: Option<PathBuf>,
     /// With --identity: also read files that are not encrypted
     #[arg(long)]
     allow_unencrypted: bool,
-    /// In a directory with backups of several clusters, read only those of this one
+    /// If the directory holds backups of several clusters, read only the backups of the cluster with this id
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     pub timeline: Option<ClusterId>,
 }

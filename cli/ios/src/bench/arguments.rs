@@ -15,7 +15,7 @@ pub enum Bench {
     #[command(before_help = "Examples:\n  ios bench put\n  ios bench put --nodes 1 --count 5000\n  \
                              ios bench put --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
     Put(BenchPut),
-    /// Measure throughput, latency and CPU time with many clients, in a closed or an open loop
+    /// Measure throughput, latency and CPU time with many concurrent clients
     #[command(before_help = "Examples:\n  ios bench run --clients 256\n  \
                              ios bench run --clients 256 --reads 90 --read stale --seconds 10\n  \
                              ios bench run --rate 5000 --clients 500\n  \
@@ -55,15 +55,16 @@ pub struct BenchPut {
 
 #[derive(Args, Clone, Debug)]
 pub struct BenchRun {
-    /// Number of clients; each waits for an answer before it sends its next request
+    /// Number of clients. Each client waits for a response before it sends its next request
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub clients: u32,
-    /// Open loop: send this many requests per second on schedule, even if earlier ones are unanswered; latency counts
-    /// from the scheduled time, even if all clients were busy then
+    /// Send this many requests per second on a fixed schedule, without waiting for earlier responses (an open loop).
+    /// Latency is measured from the scheduled time, even if all clients were busy at that time
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     #[arg(conflicts_with = "interval")]
     pub rate: Option<u64>,
-    /// Keep this many watches open during the run, over 10 connections. Each has its own key, which is never written
+    /// Keep this many watches open during the run, spread over 10 connections. Each watch is on its own key, which is
+    /// never written
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     pub watches: u32,
     /// Put all watches on one key, write that key this many times per second, and print the latency of the events
@@ -111,7 +112,7 @@ pub struct LoadOptions {
     /// Size of a value in bytes [default: 64]
     #[arg(long, value_name = "BYTES", value_parser = parse_size::<0, 1_048_576>)]
     pub value_size: Option<u32>,
-    /// Milliseconds that a client waits between an answer and its next request [default: 0]
+    /// Milliseconds that a client waits between a response and its next request [default: 0]
     #[arg(
         long,
         value_name = "MS",
@@ -125,7 +126,7 @@ pub struct LoadOptions {
     /// Number of requests to measure, for all clients together
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub requests: Option<u64>,
-    /// Time to run before measuring, such as 500ms; 0s for no warm-up
+    /// Time to run before measuring, with a unit, such as 500ms; 0s for no warm-up
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration_with_unit)]
     pub warm_up: Nanos,
     /// Number of connections to the leader, shared by all clients

@@ -26,12 +26,13 @@ use std::collections::BTreeMap;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum MemberCommand {
-    /// List the members and their disks, including learners that are waiting to become voters
+    /// List the members and their data directories (disks), including learners that are waiting to become voters
     #[command(before_help = "Example:\n  ios member ls", visible_alias = "list")]
     Ls,
-    /// Announce new members before they run
+    /// Reserve ids and addresses for new members, before you start them
     ///
-    /// With TLS, only a reserved host may join. A reservation counts in no quorum. `ios member remove` cancels it.
+    /// In a cluster with TLS, a new host can join only if it has a reservation. A reserved member does not count toward
+    /// any quorum. To cancel a reservation, use `ios member remove`.
     #[command(before_help = "Example:\n  ios member reserve 3 --peer 10.0.0.4:8090 --promote")]
     Reserve(Reserve),
     /// Add members to the cluster
@@ -43,33 +44,39 @@ pub enum MemberCommand {
         members: Members,
         #[command(flatten)]
         placement: NewPlacement,
-        /// Add the members even if the failure of one of them would stop the cluster, as in a cluster of two, or if
-        /// their addresses do not work from this machine
+        /// Add the members even if a single failure would then stop the cluster (as in a cluster of two), or if their
+        /// addresses cannot be reached from this machine
         #[arg(long)]
         force: bool,
     },
-    /// Remove members. A removed member stops automatically. A leader transfers its leadership first
+    /// Remove members from the cluster
+    ///
+    /// A removed member stops automatically. If you remove the leader, it first transfers leadership to another member.
     #[command(before_help = "Example:\n  ios member remove 0 1", visible_alias = "rm")]
     Remove(Members),
-    /// Transfer a member's vote from its lost disk to the new disk that has joined in its place
+    /// Let a member vote again with a new data directory, after its old directory was lost
     ///
-    /// The new disk joins with `ios serve --id ID --join HOST:PORT`. Adding `--replace` to that command makes this
-    /// step unnecessary.
+    /// First start the member on an empty directory, with `ios serve --id ID --join HOST:PORT`. If you add `--replace`
+    /// to that command, you do not need to run `ios member replace`.
     #[command(before_help = "Example:\n  ios member replace 2")]
     Replace {
         /// Id of the member
         #[arg(value_name = "ID", value_parser = parse_node_id)]
         id: NodeId,
     },
-    /// Tell members and clients that a member has new addresses
+    /// Change the addresses that the cluster advertises for a member
     ///
-    /// A member listens on the addresses in its own configuration file. Change that file too, and restart the member.
+    /// A member listens on the addresses in its own configuration file, so change that file too, and restart the
+    /// member.
     #[command(before_help = "Example:\n  ios member move 1 --peer 10.0.0.9:8090 --client 10.0.0.9:8080")]
     Move(Move),
-    /// Change the roles or the zones of members, all in one step
+    /// Change the roles or zones of one or more members in a single step
     ///
-    /// A preferred member leads whenever it can, and a tiebreaker only until another can. A reader serves clients, but
-    /// counts in no quorum. The command waits, up to --timeout, until the members of the new quorums are up to date.
+    /// There are four roles. A `voter` counts toward quorums and can become the leader. A `preferred` member is a voter
+    /// that leads whenever it can. A `tiebreaker` is a voter that leads only until another member can. A `reader`
+    /// serves clients, but does not count toward any quorum.
+    ///
+    /// The command waits, up to --timeout, until the members of the new quorums have caught up.
     #[command(before_help = "Examples:\n  ios member set n3 n4 --zone west\n  ios member set n0=preferred\n  \
                              ios member set west=preferred east=reader")]
     Set(Set),
@@ -80,7 +87,7 @@ pub struct Members {
     /// Ids of the members
     #[arg(required = true, value_name = "ID", value_parser = parse_node_id)]
     ids: Vec<NodeId>,
-    /// The new quorum system. Required if the current one has weights, a grid or explicit sets
+    /// The new quorum system. Required if the current quorum system uses weights, a grid or explicit sets
     #[arg(long, value_name = "SYSTEM")]
     quorum: Option<QuorumSpec>,
 }
@@ -90,10 +97,10 @@ pub struct Reserve {
     /// Ids of the new members
     #[arg(required = true, value_name = "ID", value_parser = parse_node_id)]
     ids: Vec<NodeId>,
-    /// Their address for other members, in which `{id}` stands for the id
+    /// The peer address of the new members. `{id}` in the address is replaced by each member's id
     #[arg(long, value_name = "HOST:PORT")]
     peer: String,
-    /// Make each a member once it has joined and caught up, without `ios member add`
+    /// Add each member automatically when it has joined and caught up, so that `ios member add` is not needed
     #[arg(long)]
     promote: bool,
     #[command(flatten)]
@@ -106,16 +113,17 @@ pub struct Move {
     /// Id of the member
     #[arg(value_name = "ID", value_parser = parse_node_id)]
     id: NodeId,
-    /// Its address for other members
+    /// The member's new address for other members
     #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = parse_address)]
     peer: Option<String>,
-    /// Its address for clients
+    /// The member's new address for clients
     #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = parse_address)]
     client: Option<String>,
-    /// Its address for clients of etcd
+    /// The member's new address for etcd clients
     #[arg(long, group = "addresses", value_name = "HOST:PORT", value_parser = parse_address)]
     etcd: Option<String>,
-    /// Accept addresses that do not work from this machine, such as those of a machine that is not up yet
+    /// Accept addresses that cannot be reached from this machine, for example because the new machine is not running
+    /// yet
     #[arg(long)]
     force: bool,
 }

@@ -24,7 +24,7 @@ use iosdb_store::{Operation, encode_list};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Cluster {
-    /// Show the configuration in force: quorum system, window and the other settings of `[cluster]`
+    /// Show the cluster's current settings: the quorum system, the window and the other settings of `[cluster]`
     #[command(before_help = "Example:\n  ios cluster show")]
     Show,
     /// Change settings of the running cluster. The members' configuration files are not changed
@@ -34,16 +34,18 @@ pub enum Cluster {
         #[arg(required = true, value_name = "SETTING=VALUE", value_parser = iosdb_config::parse_change)]
         #[arg(help = format!("Values as in ios.toml, for these settings: {}", iosdb_config::changeable_keys()))]
         settings: Vec<Setting>,
-        /// Accept a quorum system with which the cluster survives less; see `ios quorum`
+        /// Accept a quorum system that reduces the cluster's fault tolerance. `ios quorum` shows which failures a
+        /// cluster survives
         #[arg(long)]
         force: bool,
     },
-    /// Enable this version's new features in the cluster. Older versions can then no longer open its data directories
+    /// Enable the new features of this version in the cluster. This cannot be undone
     ///
-    /// Upgrade the program of every member first.
+    /// First upgrade the binary on every member, and take a backup. After this command, older versions can no longer
+    /// open the cluster's data directories.
     #[command(before_help = "Example:\n  ios cluster upgrade")]
     Upgrade,
-    /// Clear the alarms that were raised through the API of etcd
+    /// Clear the alarms that were raised through the etcd API
     #[command(before_help = "Example:\n  ios cluster disarm")]
     Disarm,
 }

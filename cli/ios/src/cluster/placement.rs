@@ -17,26 +17,29 @@ use std::collections::BTreeMap;
 /// The role and the zone of new members.
 #[derive(Args, Clone, Debug)]
 pub struct NewPlacement {
-    /// preferred, voter, tiebreaker or reader. By default the role in their reservations or configuration files
+    /// The role of the new members: preferred, voter, tiebreaker or reader. By default, each member gets the role from
+    /// its reservation or its own configuration file
     #[arg(long)]
     role: Option<ConfiguredRole>,
-    /// Their site. By default the zone in their own configuration files
+    /// The zone (site) of the new members. By default, each member gets the zone from its own configuration file
     #[arg(long, value_parser = iosdb_config::parse_zone)]
     pub zone: Option<String>,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Set {
-    /// A member or a zone, and its role: preferred, voter, tiebreaker or reader. A later argument overrides an earlier
+    /// A member or a zone, and its new role: preferred, voter, tiebreaker or reader. If arguments overlap, the last one
+    /// applies
     #[arg(required = true, value_name = "WHO[=ROLE]", value_parser = parse_assignment)]
     members: Vec<(String, Option<ConfiguredRole>)>,
     /// Put all these members into this zone
     #[arg(long, value_parser = iosdb_config::parse_zone)]
     zone: Option<String>,
-    /// The new quorum system. Required if other members vote, and the current one has weights, a grid or explicit sets
+    /// The new quorum system. Required if the set of voters changes, and the current quorum system uses weights, a grid
+    /// or explicit sets
     #[arg(long, value_name = "SYSTEM")]
     quorum: Option<QuorumSpec>,
-    /// Make the change even if the cluster then survives less
+    /// Make the change even if it reduces the cluster's fault tolerance
     #[arg(long)]
     pub force: bool,
 }

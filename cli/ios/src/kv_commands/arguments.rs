@@ -25,12 +25,12 @@ pub enum KvCommand {
         /// Print all keys from KEY up to, but excluding, this key
         #[arg(conflicts_with_all = ["as_prefix", "from_key"])]
         end: Option<OsString>,
-        /// Print the value's bytes only, without a line end
+        /// Print only the bytes of the value, without a trailing newline
         #[arg(long, conflicts_with_all = ["as_prefix", "end", "from_key", "count_only"])]
         raw: bool,
         #[command(flatten)]
         prefix: Prefix,
-        /// Print all keys from KEY on
+        /// Print KEY and all keys that sort after it
         #[arg(long, conflicts_with = "as_prefix")]
         from_key: bool,
         /// With --prefix, print the number of keys, like `ios count`
@@ -55,7 +55,8 @@ pub enum KvCommand {
         /// Read the value from this file, byte for byte; - is standard input
         #[arg(long, value_name = "FILE", conflicts_with = "value")]
         file: Option<PathBuf>,
-        /// Delete the key when this lease ends; `keep` leaves the key's lease as it is
+        /// Attach the key to this lease, so that the key is deleted when the lease expires. `--lease keep` keeps the
+        /// key's current lease
         #[arg(long, value_name = "ID", value_parser = parse_put_lease)]
         lease: Option<PutLease>,
         /// Delete the key after this time, unless it is written again. The key gets a new lease of its own
@@ -67,9 +68,9 @@ pub enum KvCommand {
     },
     /// Delete a key, or all keys with a prefix
     ///
-    /// With --prefix, the number of deleted keys is printed. This is not atomic: up to 1000 keys are deleted at a time,
-    /// and a key written meanwhile may remain. An empty prefix is refused. A command that undoes the deletion is
-    /// printed on standard error.
+    /// With --prefix, the command prints the number of deleted keys. Deleting a prefix is not atomic: up to 1000 keys
+    /// are deleted at a time, so a key that is written during the deletion may remain. An empty prefix is rejected. The
+    /// command that undoes the deletion is printed on standard error.
     #[command(before_help = "Examples:\n  ios delete greeting\n  ios delete --prefix sessions/")]
     #[command(visible_aliases = ["del", "rm"])]
     Delete(Delete),
@@ -91,25 +92,27 @@ pub enum KvCommand {
         #[arg(long, visible_alias = "rev", value_name = "WHEN")]
         at: Option<PointInTime>,
     },
-    /// List keys and values in the order of their keys
+    /// List keys and their values, sorted by key
     #[command(
         before_help = "Examples:\n  ios ls\n  ios ls --prefix sessions/ --keys-only\n  ios ls --limit 10 -o json"
     )]
     #[command(visible_alias = "list")]
     Ls(List),
-    /// Print changes of keys as they happen, or run a command after them
+    /// Print changes to keys as they happen, or run a command after each change
     #[command(before_help = "Examples:\n  ios watch conf/\n  ios watch conf/ --exec 'systemctl reload app'\n  \
                        ios watch --key greeting --from 17 -o json")]
     Watch(Watch),
     /// Show who changed which keys, and when, newest first
     ///
     /// The author is the user who made the change. In a cluster without users, the author is the client's address and
-    /// its self-reported name, which is not verified. The table shortens long values, and has one row for an operation
-    /// on many keys; `-o wide` and `-o json` show everything. Exits with 3 if no change is found.
+    /// the name that the client reported, which is not verified.
+    ///
+    /// The table shortens long values, and shows an operation on many keys as one row. Use `-o wide` or `-o json` to
+    /// see everything. The exit code is 3 if no change is found.
     #[command(before_help = "Examples:\n  ios history\n  ios history greeting\n  \
                              ios history --prefix conf/ --author ada --from 1h")]
     History(History),
-    /// Show how keys differ between two moments
+    /// Show how keys differ between two revisions or points in time
     #[command(before_help = "Examples:\n  ios diff --from 1h\n  ios diff conf/ --from 2h --to 10m")]
     Diff(Diff),
     /// Compare and set: write a key only if it has the expected value, or does not exist
@@ -121,14 +124,14 @@ pub enum KvCommand {
         /// Value that the key must have
         #[arg(value_name = "OLD")]
         first: OsString,
-        /// Value to write in that case
+        /// Value to write if the comparison succeeds
         #[arg(value_name = "NEW", required_unless_present = "absent")]
         second: Option<OsString>,
-        /// Create the key; write nothing if it exists
+        /// Write the key only if it does not exist yet
         #[arg(long, conflicts_with = "second")]
         absent: bool,
     },
-    /// Add to a value that is a whole number, and print the sum. A missing key counts as 0
+    /// Add a number to an integer value, and print the sum. A missing key counts as 0
     #[command(before_help = "Examples:\n  ios incr visits\n  ios incr stock -3")]
     Incr {
         /// Key to change
@@ -137,26 +140,27 @@ pub enum KvCommand {
         #[arg(value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
     },
-    /// Execute several commands atomically, under conditions
+    /// Run several commands as one atomic transaction, optionally with conditions
     ///
-    /// The text is a line of the interactive client. Conditions are about the value, version, created, modified or
-    /// lease of a key, or of every key with a prefix. The exit code is 3 if a condition does not hold.
+    /// TEXT has the same syntax as a line in the interactive client. A condition compares the `value`, `version`,
+    /// `created`, `modified` or `lease` of one key, or of every key with a prefix. The exit code is 3 if a condition is
+    /// false.
     #[command(before_help = "Examples:\n  ios txn 'if version(a) = 0 then put a 1 else get a'\n  \
                              ios txn 'if value(a) = 1 and version(prefix jobs/) = 0 then delete a; put b 2'\n  \
                              ios txn 'put a 1; put b 2'")]
     Txn {
-        /// `if CONDITION and ... then COMMAND; ... else COMMAND; ...`, or commands alone
+        /// `if CONDITION and ... then COMMAND; ... else COMMAND; ...`, or only commands, separated by semicolons
         #[arg(value_name = "TEXT")]
         text: String,
     },
-    /// Create, refresh, end and show leases. The keys of a lease are deleted with it
+    /// Grant, refresh, revoke and list leases. When a lease expires, its keys are deleted
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// Print all keys with their values and leases, as they are at one revision, for `ios import`
+    /// Print all keys, values and leases at one revision, in the format that `ios import` reads
     ///
-    /// With --etcd, all keys and leases are copied to an etcd instead, to roll back a migration. Stop all writers
-    /// first. The last line of the output shows the options to pass to `etcdutl snapshot restore`, so that etcd's
-    /// revision rises above that of Ios.
+    /// With --etcd, the command instead copies all keys and leases to an etcd cluster, to roll back a migration. Stop
+    /// all writers first. The last line of the output shows the options to pass to `etcdutl snapshot restore`, so that
+    /// etcd continues at a higher revision than Ios had reached.
     #[command(
         before_help = "Examples:\n  ios export > backup.jsonl\n  ios export sessions/ | gzip > sessions.jsonl.gz\n  \
                        ios export --etcd http://10.0.0.7:2379 --replace"
@@ -173,52 +177,58 @@ pub enum KvCommand {
         source: FromArchive,
         #[command(flatten)]
         etcd: Etcd,
-        /// Overwrite the keys in etcd, and delete those that Ios does not have
+        /// Overwrite the keys in etcd, and delete the keys that exist only in etcd
         #[arg(long, requires = "address")]
         replace: bool,
     },
-    /// Write the keys of an export, or copy a running etcd
+    /// Import keys from the output of `ios export`, or from a running etcd
     ///
-    /// The whole file is checked before anything is written. Up to 500 keys are then written at a time, so clients may
-    /// see a partial import, which remains after a failure. Importing the file again completes it. The keys of a
-    /// lease get a new lease with the same time to live.
+    /// The whole file is validated before anything is written. The keys are then written up to 500 at a time, so
+    /// clients may see a partial import. If the import fails, the keys that were already written remain; import the
+    /// file again to complete it. Each lease in the file is replaced by a new lease with the same time to live.
     ///
-    /// With --etcd, all keys and leases are copied, and later changes are copied as they happen. After Ctrl-C, the
-    /// import compares both stores. If they match, it copies users and roles, and the last line says that clients can
-    /// switch to Ios. If not, the exit code is not 0.
+    /// With --etcd, the command copies all keys and leases, and then keeps copying changes as they happen. When you
+    /// press Ctrl-C, it compares both stores. If they match, it copies the users and roles, and its last line says that
+    /// clients can switch to Ios. If they differ, the exit code is not 0.
     #[command(before_help = "Examples:\n  ios export > backup.jsonl; ios import backup.jsonl\n  \
                              zcat sessions.jsonl.gz | ios import - --replace --prefix sessions/\n  \
                              ios import --etcd http://10.0.0.7:2379")]
     Import {
-        /// File to read; standard input if it is - or left out
+        /// File to read. By default, or with -, standard input is read
         #[arg(conflicts_with = "address")]
         file: Option<PathBuf>,
         #[command(flatten)]
         etcd: Etcd,
-        /// Delete the keys that the file or etcd does not have. If the file is an export of one prefix, only keys with
-        /// that prefix are deleted. With a file, this needs --prefix or --all
+        /// Delete the keys that are not in the file or in etcd. If the file is an export of one prefix, only keys with
+        /// that prefix are deleted. When importing a file, you must also give --prefix or --all
         #[arg(long)]
         replace: bool,
-        /// Refuse a file that reaches beyond this prefix, and leave the store's revision alone
+        /// Reject a file that covers keys outside this prefix, and do not raise the store's revision to the revision of
+        /// the export
         #[arg(long, conflicts_with = "address")]
         prefix: Option<OsString>,
-        /// Let the file decide which keys --replace deletes, up to all keys of the store
+        /// Allow --replace to delete keys anywhere in the range that the file covers, which may be the whole store
         #[arg(long, requires = "replace", conflicts_with_all = ["address", "prefix"])]
         all: bool,
     },
-    /// Take back your last change, or that of a revision
+    /// Undo your last change, or the change at a given revision
     ///
-    /// Shows the planned writes, and asks for confirmation. Keys that have changed since, and keys that have or had a
-    /// lease, are listed and left alone; the exit code is then 3. An undo of more than 1000 keys or 200 KiB needs
-    /// several requests. After a failure, run it again with the same revision to write the rest.
+    /// The command shows the planned writes, and asks for confirmation. It skips keys that have changed again since,
+    /// and keys that have or had a lease. Skipped keys are listed, and the exit code is then 3.
+    ///
+    /// An undo of more than 1000 keys or 200 KiB takes several requests. If it fails partway, run the command again
+    /// with the same revision to write the remaining keys.
     #[command(before_help = "Examples:\n  ios undo 17\n  ios undo 17..20 --prefix conf/ --yes")]
     Undo(Undo),
-    /// Give keys the state that they had earlier
+    /// Revert keys to their state at an earlier revision or time
     ///
-    /// Keys that did not exist then are deleted, unless --missing-only is given. All keys are written in one
-    /// transaction. If they do not fit, the command says so first, and restores them in the order of their creation.
-    /// If a prefix, key or pattern selects no key, nothing is written, and the exit code is 4; for a single prefix
-    /// without *, --missing-only or --exclude, that is only a warning. Otherwise, this works like `ios undo`.
+    /// Keys that did not exist at that time are deleted, unless you give --missing-only. All keys are written in one
+    /// transaction. If they do not fit into one, the command warns you first, and then restores the keys in the order
+    /// in which they were created.
+    ///
+    /// If a prefix, key or pattern matches no key, nothing is written, and the exit code is 4. The exception is a
+    /// single prefix without `*`, --missing-only or --exclude, which only causes a warning. Confirmation and skipped
+    /// keys work as in `ios undo`.
     #[command(before_help = "Examples:\n  ios revert conf/ --to 10m\n  ios revert conf/ jobs/ --to 17 --dry-run\n  \
                              ios revert --pattern 'users/*/photos/' --missing-only --to 10m")]
     Revert(Revert),
@@ -237,26 +247,27 @@ pub enum LeaseCommand {
     /// Create a lease and print its id
     #[command(before_help = "Example:\n  ios put worker/7 busy --lease $(ios lease grant 10s)")]
     Grant {
-        /// Time after which the lease ends, unless it is refreshed, such as 30s or 5m. A bare number means seconds
+        /// Time after which the lease expires unless it is refreshed, such as 30s or 5m. A number without a unit means
+        /// seconds
         #[arg(value_name = "TTL", value_parser = parse_duration_or_zero)]
         ttl: Nanos,
     },
-    /// Reset the time to live of a lease, and print it
+    /// Refresh a lease once, and print its time to live
     Refresh {
         /// Id of the lease
         #[arg(value_parser = parse_lease)]
         id: LeaseId,
     },
-    /// Keep refreshing a lease until it ends
+    /// Keep a lease alive by refreshing it continuously
     ///
-    /// Exits with 3 when the lease has ended, for example by `ios lease revoke`.
+    /// The command exits with 3 if the lease no longer exists, for example after `ios lease revoke`.
     #[command(alias = "keep-alive")]
     Keep {
         /// Id of the lease
         #[arg(value_parser = parse_lease)]
         id: LeaseId,
     },
-    /// End a lease and delete its keys
+    /// Revoke a lease and delete its keys
     Revoke {
         /// Id of the lease
         #[arg(value_parser = parse_lease)]
@@ -281,7 +292,7 @@ fn parse_lease(text: &str) -> Result<LeaseId, String> {
 /// The etcd cluster that `ios import` copies from, that `ios export` copies to, or that `ios preflight` checks.
 #[derive(Args, Clone, Debug)]
 pub struct Etcd {
-    /// The address of the etcd, in place of a file
+    /// Connect to the running etcd at this address, instead of using a file
     #[arg(long = "etcd", value_name = "http://HOST:PORT", value_parser = parse_etcd_url)]
     pub address: Option<String>,
     /// For an https:// address: the certificate of the CA that issued etcd's certificate
@@ -290,7 +301,7 @@ pub struct Etcd {
     /// The client certificate to present to etcd
     #[arg(long, value_name = "FILE", requires_all = ["etcd_key", "etcd_cacert"])]
     pub etcd_cert: Option<PathBuf>,
-    /// The private key of that certificate
+    /// The private key of --etcd-cert
     #[arg(long, value_name = "FILE", requires = "etcd_cert")]
     pub etcd_key: Option<PathBuf>,
     /// Log in to etcd as this user, who needs the role root. Without a password, ios reads it from standard input
@@ -362,15 +373,16 @@ pub struct Delete {
     /// Delete all keys, in the same way as --prefix
     #[arg(long, conflicts_with_all = ["key", "as_prefix"])]
     pub all: bool,
-    /// List the keys, and delete nothing
+    /// List the keys that would be deleted, without deleting them
     #[arg(long)]
     pub dry_run: bool,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Undo {
-    /// A revision from `ios history`, which stands for its whole operation, or exactly FIRST..LAST. By default, the
-    /// last change that `ios` has made from your login on this machine
+    /// A revision from `ios history`. The whole operation that contains this revision is undone. To undo an exact range
+    /// of revisions, write FIRST..LAST. The default is the last change that you made with `ios` from your login on this
+    /// machine
     #[arg(value_name = "REVISION", value_parser = parse_revisions)]
     pub revisions: Option<Revisions>,
     /// Only keys with this prefix
@@ -404,7 +416,7 @@ fn parse_revisions(text: &str) -> Result<Revisions, String> {
 
 #[derive(Args, Clone, Debug)]
 pub struct Revert {
-    /// Prefixes of the keys. A * has no special meaning here
+    /// Revert the keys with these prefixes. A `*` is not a wildcard here; use --pattern for wildcards
     #[arg(value_name = "PREFIX", required_unless_present_any = ["all", "keys", "patterns"])]
     pub prefixes: Vec<OsString>,
     /// Revert exactly this key. May be repeated
@@ -420,7 +432,7 @@ pub struct Revert {
     /// Leave out the keys that begin with this pattern. May be repeated
     #[arg(long = "exclude", value_name = "PATTERN")]
     pub excluded: Vec<OsString>,
-    /// Only recreate keys that do not exist now; overwrite and delete nothing
+    /// Only recreate keys that are missing now. Do not overwrite or delete any key
     #[arg(long)]
     pub missing_only: bool,
     /// The state to return to: a revision (17), an age (10m) or a time (14:33 local, 2026-12-28T11:40Z)
@@ -434,13 +446,13 @@ pub struct Revert {
 
 #[derive(Args, Clone, Debug)]
 pub struct UndoOptions {
-    /// Write without asking
+    /// Write without asking for confirmation
     #[arg(short, long)]
     pub yes: bool,
-    /// List every key, and write nothing
+    /// List every key that would be written, without writing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Include keys whose lease still exists, except those of locks, elections and semaphores
+    /// Also write keys whose lease still exists, except the keys of locks, elections and semaphores
     #[arg(long)]
     pub with_leases: bool,
 }
@@ -468,7 +480,7 @@ pub struct Selection {
     /// Print keys without their values
     #[arg(long)]
     pub keys_only: bool,
-    /// Print values without their keys, in the format `simple`
+    /// Print values without their keys. This needs the output format `simple`
     #[arg(long, alias = "print-value-only", conflicts_with = "keys_only")]
     pub values_only: bool,
 }
@@ -482,7 +494,7 @@ fn parse_limit(text: &str) -> Result<u32, String> {
 
 #[derive(Args, Clone, Debug)]
 pub struct Watch {
-    /// Watch the keys with this prefix; all keys if it is left out
+    /// Watch the keys with this prefix. By default, all keys are watched
     #[arg(value_name = "PREFIX")]
     pub prefix: Option<OsString>,
     #[command(flatten)]
@@ -490,20 +502,20 @@ pub struct Watch {
     /// Watch only this key
     #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "as_prefix"])]
     pub key: Option<OsString>,
-    /// Begin with the changes of this revision, or with the first change after this time, which may be an age (10m). By
-    /// default, and with 0, the watch begins with the next change
+    /// Start at this revision, or at the first change after this time or age (10m). By default, and with revision 0,
+    /// the watch starts at the next change
     #[arg(long, visible_alias = "rev", value_name = "WHEN")]
     pub from: Option<PointInTime>,
-    /// Run this shell command at the start and after changes, in place of printing them. Runs never overlap:
-    /// changes during a run cause one more run, and a failed run is retried. IOS_EVENT (start, put or delete), IOS_KEY
-    /// and IOS_REVISION describe the latest change
+    /// Instead of printing changes, run this shell command once at the start and again after changes. Runs never
+    /// overlap: all changes that arrive during a run cause one more run. A failed run is retried. The variables
+    /// IOS_EVENT (start, put or delete), IOS_KEY and IOS_REVISION describe the latest change
     #[arg(long, value_name = "COMMAND")]
     pub exec: Option<OsString>,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct History {
-    /// Key whose changes to show; all keys if it is left out
+    /// Show the changes to this key. By default, changes to all keys are shown
     pub key: Option<OsString>,
     #[command(flatten)]
     pub prefix: Prefix,
@@ -513,10 +525,11 @@ pub struct History {
     /// Show only changes up to this revision, age or time
     #[arg(long, alias = "until", value_name = "WHEN")]
     pub to: Option<PointInTime>,
-    /// Show only changes by this user or address; without users, by this program, login or host
+    /// Show only changes by this user or client address. In a cluster without users, NAME can also be the program,
+    /// login or host that the client reported
     #[arg(long, value_name = "NAME")]
     pub author: Option<String>,
-    /// Show at most this many entries; 100 by default, unless there is --from
+    /// Show at most this many entries [default: 100, or all with --from]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: Option<u32>,
     #[command(flatten)]
@@ -533,14 +546,14 @@ pub struct Diff {
     /// The older state: a revision (17), an age (10m) or a time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, value_name = "WHEN")]
     pub from: PointInTime,
-    /// The newer state; the current one by default
+    /// The newer state, as a revision, an age or a time [default: the current state]
     #[arg(long, value_name = "WHEN")]
     pub to: Option<PointInTime>,
 }
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct FromArchive {
-    /// Read from the archive that `ios backup` wrote to TARGET, not from the cluster
+    /// Read from the archive that `ios backup` wrote to TARGET, instead of from the cluster
     #[arg(long, value_name = "TARGET")]
     pub archive: Option<PathBuf>,
     #[command(flatten)]

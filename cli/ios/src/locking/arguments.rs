@@ -10,17 +10,20 @@ use std::ffi::OsString;
 pub enum LockingCommand {
     /// Run a command while holding a lock; `ios lock ls` lists holders and waiters
     ///
-    /// The command and all its descendants end before the lock is released or can expire, even if this program is
-    /// stopped or killed. The command gets two environment variables: IOS_LOCK_TOKEN is a number that grows with each
-    /// holder, and IOS_LOCK_KEY names a key that exists as long as the lock is held. `etcdctl lock` takes the same
-    /// locks.
+    /// The command and all processes that it has started are terminated before the lock is released or can expire, even
+    /// if `ios` itself is stopped or killed.
+    ///
+    /// The command gets two environment variables. IOS_LOCK_TOKEN is a fencing token: a number that is higher for each
+    /// new holder of the lock. IOS_LOCK_KEY names a key that exists as long as the lock is held. These are the same
+    /// locks that `etcdctl lock` uses.
     #[command(before_help = "Examples:\n  ios lock backup -- ./backup.sh\n  ios lock backup --try -- ./backup.sh\n  \
                              ios lock backup --once-per 1d -- ./backup.sh\n  ios lock ls")]
     Lock {
         /// Name of the lock
         name: OsString,
-        /// Skip the command, with exit code 3, if a successful run on any host began within this period. The period is
-        /// shortened by 10%, but by at most 10 minutes, so that the next start by cron is not skipped
+        /// Run the command at most once in this period: skip it, with exit code 3, if a successful run on any host
+        /// started less than this long ago. The period is shortened by 10% (at most 10 minutes), so that a cron job
+        /// with the same period is not skipped when it starts slightly early
         #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
         once_per: Option<Nanos>,
         #[command(flatten)]
@@ -28,7 +31,7 @@ pub enum LockingCommand {
     },
     /// List the holders and waiters of all locks, elections and semaphores
     ///
-    /// AGE counts from the moment at which a participant joined the queue, or last changed its value.
+    /// AGE is the time since the participant joined the queue, or since it last changed its value.
     #[command(hide = true, override_usage = "ios lock ls [OPTIONS]")]
     #[command(before_help = "Examples:\n  ios lock ls\n  ios lock ls --prefix jobs/ -o json")]
     Locks {
@@ -36,12 +39,12 @@ pub enum LockingCommand {
         #[arg(long)]
         prefix: Option<OsString>,
     },
-    /// Run a command while being the leader of an election
+    /// Campaign in an election, and run a command while this candidate is the leader
     #[command(before_help = "Example:\n  ios elect scheduler $(hostname) -- ./scheduler")]
     Elect {
         /// Name of the election
         name: OsString,
-        /// What `ios leader` prints while this candidate leads
+        /// The value that `ios leader` prints while this candidate is the leader
         value: OsString,
         #[command(flatten)]
         run: RunOptions,
@@ -66,11 +69,11 @@ pub enum LockingCommand {
         #[arg(long)]
         watch: bool,
     },
-    /// Keep a key in the store while a command runs
+    /// Keep a key in the store while a command runs, for service discovery
     ///
-    /// The command starts after the key is written, and the key is deleted when the command ends. During an outage the
-    /// command keeps running. An expired or deleted key is written again. If the cluster is replaced by one restored
-    /// from a backup, the command is stopped, and the exit code is 6.
+    /// The key is written before the command starts, and deleted when the command exits. The command keeps running
+    /// while the cluster is unavailable. If the key expires or is deleted, `ios register` writes it again. If the
+    /// cluster is replaced by a cluster restored from a backup, the command is stopped, and the exit code is 6.
     #[command(before_help = "Example:\n  ios register services/web/$(hostname) 10.0.0.1:8000 -- ./web-server")]
     Register(Register),
 }
@@ -94,14 +97,14 @@ pub struct RunOptions {
     /// Time to live: the lock expires this long after this client stops refreshing it
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_ttl)]
     pub ttl: Nanos,
-    /// Wait at most this long for other holders, then exit with 9 [default: wait for ever]
+    /// Wait at most this long for other holders to finish, then exit with 9 [default: wait forever]
     #[arg(long, value_name = "TIME", value_parser = parse_duration_or_zero)]
     pub wait: Option<Nanos>,
     /// Do not wait for other holders; the same as --wait 0s
     #[arg(long, conflicts_with = "wait")]
     pub r#try: bool,
-    /// If the command is skipped, exit silently with this code instead of 9 (another holder) or 3 (already run in this
-    /// period)
+    /// If the command is skipped, print nothing and exit with this code instead of 9 (held by another client) or 3
+    /// (already run in this period)
     #[arg(long, value_name = "CODE")]
     pub conflict_exit_code: Option<u8>,
     /// The command and its arguments

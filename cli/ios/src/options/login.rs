@@ -18,7 +18,7 @@ pub struct LoginOptions {
     /// The password of --user. Prefer the environment variable, because other local users can see a command line
     #[arg(long, global = true, value_name = "PASSWORD", env = "IOS_PASSWORD", hide_env_values = true)]
     password: Option<String>,
-    /// Send the password to other machines even without TLS. Only for a network that you trust
+    /// Allow sending the password to other machines without TLS. Use this only on a network that you trust
     #[arg(long, global = true, env = "IOS_PLAINTEXT_PASSWORD")]
     plaintext_password: bool,
 }

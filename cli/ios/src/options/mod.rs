@@ -27,22 +27,24 @@ pub const ENV_PREFIX: &str = "IOS_";
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = GLOBAL_HEADING)]
 pub struct Global {
-    /// Read the cluster's members and settings from this file. The default is /etc/ios/ios.toml, if it exists and
-    /// IOS_CONFIG is not set to an empty string. Without a file, commands connect to the default ports of this machine.
-    /// If given on the command line, this option overrides IOS_ENDPOINTS
+    /// Read the cluster's members and settings from this file. The default is /etc/ios/ios.toml if that file exists;
+    /// set IOS_CONFIG to an empty string to ignore it. Without a file, commands connect to the default ports on this
+    /// machine. On the command line, this option takes precedence over IOS_ENDPOINTS
     #[arg(long, global = true, value_name = "FILE", env = "IOS_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Connect to these members instead of those in the configuration file. One is enough: it knows the others
+    /// Connect to these members instead of the members in the configuration file. One address is enough, because each
+    /// member knows the others
     #[arg(long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',', env = "IOS_ENDPOINTS")]
     #[arg(value_parser = parse_endpoint)]
     pub endpoints: Vec<String>,
     #[command(flatten, next_help_heading = GLOBAL_HEADING)]
     pub tls: TlsOptions,
-    /// Print answers in this format
+    /// Print the output in this format
     #[arg(short, long, global = true, value_name = "FORMAT", env = "IOS_OUTPUT")]
     #[arg(alias = "write-out", short_alias = 'w')]
     pub output: Option<Format>,
-    /// Wait at most this long for an outcome, such as 500ms, 30s or 5m
+    /// Wait at most this long for a request to complete, such as 500ms, 30s or 5m. A number without a unit means
+    /// seconds
     #[arg(
         long,
         global = true,
@@ -53,11 +55,11 @@ pub struct Global {
     )]
     #[arg(alias = "command-timeout")]
     pub timeout: Nanos,
-    /// Choose the members that may answer a read: leader, participant (any member with `participant_read = true`), or
-    /// stale (any member, at once, perhaps with old data)
+    /// Choose which members may serve a read: `leader`, `participant` (any member with `participant_read = true`), or
+    /// `stale` (any member, without waiting; the data may be out of date)
     #[arg(long, global = true, value_name = "MODE", value_parser = parse_read_mode)]
     pub read: Option<ReadMode>,
-    /// After a write, print its revision on standard error. `ios undo` takes that number
+    /// After a write, print its revision on standard error. Pass that revision to `ios undo` to undo the write
     #[arg(long, global = true)]
     pub show_revision: bool,
     /// Log at this level: error, warn, info, debug, trace, or a filter such as iosdb_server=debug
@@ -120,10 +122,10 @@ pub enum Format {
 /// Options that select a member and its data directory.
 #[derive(Args, Clone, Debug)]
 pub struct MemberArguments {
-    /// Id of the member. Required if the configuration lists several
+    /// Id of the member. Required if the configuration file lists more than one member
     #[arg(long, value_name = "N", value_parser = parse_node_id, env = "IOS_ID")]
     pub id: Option<NodeId>,
-    /// Data directory of the member [default: ./ios-data-N; with the package, /var/lib/ios]
+    /// Data directory of the member [default: ./ios-data-N, or /var/lib/ios if Ios was installed as a package]
     #[arg(long, value_name = "DIR", env = "IOS_DATA")]
     pub data: Option<PathBuf>,
 }
@@ -132,45 +134,51 @@ pub struct MemberArguments {
 pub struct Serve {
     #[command(flatten)]
     pub member: MemberArguments,
-    /// Format the data directory first if it is missing or empty. Only for members of a new cluster, and not with
-    /// `replace = "auto"`
+    /// Format the data directory first if it is missing or empty. Use this only for the members of a new cluster. It
+    /// cannot be combined with the setting `replace = "auto"`
     #[arg(long)]
     pub init: bool,
-    /// Join a running cluster, as a new member or in place of a lost disk. Give the client address of a current member.
-    /// This formats the data directory if it is missing or empty
+    /// Join a running cluster, either as a new member or to replace a member's lost data directory. Give the client
+    /// address of any current member. The data directory is formatted if it is missing or empty
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_endpoint, conflicts_with = "init")]
     pub join: Option<String>,
-    /// Let this member's new disk vote in place of the lost disk, as soon as the new disk is up to date
+    /// With --join: replace this member's lost data directory. The member votes again as soon as it has caught up
     #[arg(long, requires = "join")]
     pub replace: bool,
-    /// If this is member ID, do first what `ios recover takeover` does, and accept any loss. For containers, which
-    /// share their settings. It acts only if the previous start lacked it
+    /// If this member's id is ID, make it a new single-member cluster before starting, as `ios recover takeover` does.
+    /// This can lose acknowledged writes. Other members ignore the option, so containers can share their settings. The
+    /// option is also ignored if the previous start already had it
     #[arg(long, env = "IOS_FORCE_NEW_CLUSTER", value_name = "ID", value_parser = parse_node_id)]
     pub force_new_cluster: Option<NodeId>,
-    /// Listen for other members on this address. They still connect to the address in the configuration
+    /// Listen for other members on this address. The other members still connect to the address in the configuration
+    /// file
     #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_PEER", value_parser = parse_address)]
     pub listen_peer: Option<String>,
-    /// Listen for clients on this address. The address in the configuration is still the advertised one
+    /// Listen for clients on this address. The member still advertises the address in the configuration file
     #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_CLIENT", value_parser = parse_address)]
     pub listen_client: Option<String>,
-    /// Serve all kinds of clients on this address too, in addition to the client address
+    /// Serve clients on this additional address. Like the client address, it accepts every client protocol
     #[arg(long, value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = parse_address)]
     pub http: Option<String>,
-    /// Serve all kinds of clients on this address too, and advertise it to etcd clients
+    /// Serve clients on this additional address, and advertise it to etcd clients. It accepts every client protocol
     #[arg(long, value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = parse_address)]
     pub etcd: Option<String>,
     /// Serve only health checks and metrics on this address
     #[arg(long, value_name = "HOST:PORT", env = "IOS_METRICS", value_parser = parse_address)]
     pub metrics: Option<String>,
-    /// Let `ios` on this machine act as root without a password, so that a lost root password can be replaced
+    /// Let `ios` commands on this machine act as the user root without a password, so that you can reset a lost root
+    /// password
     #[arg(long)]
     pub root_on_loopback: bool,
-    /// Stop cleanly when standard input ends, for example when the parent process dies
+    /// Shut down cleanly when standard input is closed, for example when the parent process dies
     #[arg(long)]
     pub until_eof: bool,
     /// For `ios dev`: connect to the second address in place of a peer at the first
     #[arg(long, hide = true, value_name = "PEER=RELAY", value_parser = parse_detour)]
     pub detour: Vec<(SocketAddr, SocketAddr)>,
+    /// For `ios dev`: its control socket, through which this member is stopped and restarted
+    #[arg(long, hide = true, value_name = "PATH")]
+    pub dev_socket: Option<PathBuf>,
 }
 
 fn parse_detour(text: &str) -> Result<(SocketAddr, SocketAddr), String> {

@@ -25,19 +25,20 @@ use target::Target;
 #[derive(Args, Clone, Debug)]
 #[command(group(ArgGroup::new("source").args(["file", "address"]).required(true)))]
 pub struct Preflight {
-    /// A file of `etcdctl snapshot save`, - for standard input, or the data directory of a stopped etcd
+    /// A file from `etcdctl snapshot save`, - for standard input, or the data directory of a stopped etcd
     #[arg(value_name = "SNAPSHOT")]
     file: Option<PathBuf>,
     #[command(flatten)]
     etcd: Etcd,
-    /// The memory of each member's container or machine, such as 2GiB [default: that of this machine]
+    /// The memory of each member's container or machine, such as 2GiB [default: this machine's memory]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     memory: Option<u64>,
-    /// The free disk space of each member, such as 20GiB [default: that at etcd's --data-dir, if it is given after --]
+    /// The free disk space of each member, such as 20GiB [default: the free space at etcd's --data-dir, if you give
+    /// that flag after --]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     disk: Option<u64>,
-    /// The flags with which `ios etcd` will run. Variables such as ETCD_QUOTA_BACKEND_BYTES count too [default: the
-    /// settings of --config, or else the flags that the running etcd reports]
+    /// The flags with which `ios etcd` will run. Environment variables such as ETCD_QUOTA_BACKEND_BYTES also apply
+    /// [default: the settings of --config, or else the flags that the running etcd reports]
     #[arg(last = true, value_name = "FLAGS")]
     flags: Vec<String>,
 }

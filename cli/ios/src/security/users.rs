@@ -23,7 +23,7 @@ pub enum UsersCommand {
     /// Add, change or list users
     #[command(subcommand)]
     User(UserCommand),
-    /// Add, change or list roles, which give users their rights
+    /// Add, change or list roles, which give users their permissions
     #[command(subcommand)]
     Role(RoleCommand),
     /// Turn authentication on or off, or set the lifetime of tokens
@@ -36,37 +36,38 @@ pub enum UsersCommand {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum UserCommand {
-    /// Add a user. The password comes from the terminal, or else from the first line of standard input
+    /// Add a user. The password is read from the terminal, or else from the first line of standard input
     #[command(before_help = "Examples:\n  ios user add root\n  ios user add billing --prefix billing/")]
     Add {
         /// The name, which is also the common name in the user's certificate
         name: String,
-        /// Also add a role with the user's name, which may read and write the keys with this prefix
+        /// Also create a role with the same name as the user, with permission to read and write the keys with this
+        /// prefix
         #[arg(long, value_name = "PREFIX", value_parser = parse_granted_prefix)]
         prefix: Option<String>,
-        /// Grant this role. The user root gets the role root anyway
+        /// Grant this role to the user. The user root always gets the role root
         #[arg(long, value_name = "ROLE")]
         role: Vec<String>,
-        /// Set no password, so that the user needs a certificate
+        /// Create the user without a password. The user can then log in only with a client certificate
         #[arg(long)]
         no_password: bool,
     },
-    /// Delete a user, whose logins and watches end at once
+    /// Delete a user. The user's logins and watches are closed immediately
     #[command(before_help = "Example:\n  ios user delete billing")]
     Delete(Name),
-    /// Set a new password, which ends the user's logins and tokens
+    /// Change a user's password. The user's existing logins and tokens become invalid
     #[command(before_help = "Example:\n  ios user passwd billing")]
     Passwd(Name),
-    /// Give a role to a user
+    /// Grant a role to a user
     #[command(alias = "grant-role", before_help = "Example:\n  ios user grant ada ios:operator")]
     Grant(UserAndRole),
-    /// Take a role from a user
+    /// Revoke a role from a user
     #[command(alias = "revoke-role", before_help = "Example:\n  ios user revoke ada ios:operator")]
     Revoke(UserAndRole),
-    /// Set the limits of a user. An omitted limit defaults to the highest such limit among the user's roles
+    /// Set the limits of a user. For a limit that you omit, the highest value among the user's roles applies
     #[command(before_help = "Example:\n  ios user limit billing --requests 1000 --watches 100")]
     Limit(LimitArguments),
-    /// Show the roles of a user with their rights, and the limits in force
+    /// Show a user's roles, their permissions, and the limits that apply to the user
     #[command(alias = "get", before_help = "Example:\n  ios user show billing")]
     Show(Name),
     /// List the names of all users
@@ -76,13 +77,13 @@ pub enum UserCommand {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum RoleCommand {
-    /// Add a role without rights
+    /// Add a role, which has no permissions at first
     #[command(before_help = "Example:\n  ios role add readers")]
     Add(Name),
-    /// Delete a role, and take it from its users
+    /// Delete a role, and revoke it from all users
     #[command(before_help = "Example:\n  ios role delete readers")]
     Delete(Name),
-    /// Let a role read or write some keys
+    /// Grant a role permission to read or write a key, a range or a prefix
     #[command(alias = "grant-permission", before_help = "Example:\n  ios role grant readers read config/ --prefix")]
     Grant {
         #[command(flatten)]
@@ -93,7 +94,7 @@ pub enum RoleCommand {
         #[command(flatten)]
         keys: KeysArguments,
     },
-    /// Take back a right. Specify the same keys as when it was granted
+    /// Revoke a permission from a role. Specify the same keys as when the permission was granted
     #[command(alias = "revoke-permission", before_help = "Example:\n  ios role revoke readers config/ --prefix")]
     Revoke {
         #[command(flatten)]
@@ -104,7 +105,7 @@ pub enum RoleCommand {
     /// Set the limits that apply to each user of a role. An omitted limit is removed
     #[command(before_help = "Example:\n  ios role limit readers --requests 1000")]
     Limit(LimitArguments),
-    /// Show the rights and limits of a role
+    /// Show the permissions and limits of a role
     #[command(alias = "get", before_help = "Example:\n  ios role show readers")]
     Show(Name),
     /// List the names of all roles, including the built-in roles
@@ -114,10 +115,10 @@ pub enum RoleCommand {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum AuthCommand {
-    /// Require a user for every request. The user root must exist
+    /// Turn authentication on, so that every request needs a user. The user root must exist first
     #[command(before_help = "Example:\n  ios auth enable")]
     Enable,
-    /// Let everybody do everything. Users and roles are kept
+    /// Turn authentication off, which gives every client full access. Users and roles are kept
     #[command(before_help = "Example:\n  ios auth disable --user root")]
     Disable,
     /// Show whether authentication is on
@@ -125,10 +126,10 @@ pub enum AuthCommand {
     Status,
     /// Show or set the lifetime of login tokens, like etcd's --auth-token-ttl
     ///
-    /// Using a token in the second half of its lifetime renews it.
+    /// A token is renewed when it is used in the second half of its lifetime.
     #[command(before_help = "Example:\n  ios auth token-ttl 1h")]
     TokenTtl {
-        /// From 2s to 24h. An existing token keeps its expiry time until it is renewed
+        /// The new lifetime, from 2s to 24h. An existing token keeps its expiry time until it is renewed
         #[arg(value_name = "DURATION", value_parser = units::duration_or_seconds)]
         ttl: Option<Nanos>,
     },
@@ -136,10 +137,10 @@ pub enum AuthCommand {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum QuotaCommand {
-    /// Limit the total size of the keys with a prefix. Writes that would exceed the limit are refused
+    /// Limit the total size of the keys with a prefix. Writes that would exceed the limit are rejected
     #[command(before_help = "Example:\n  ios quota set billing/ 100MiB")]
     Set {
-        /// The prefix. Its keys must not overlap with those of another quota
+        /// The prefix to limit. It must not overlap with the prefix of another quota
         prefix: String,
         /// The size limit. It counts keys, values, and 200 bytes of overhead for each key
         #[arg(value_parser = units::size)]
@@ -160,10 +161,10 @@ pub enum QuotaCommand {
 pub struct LimitArguments {
     /// The name of the user or role
     name: String,
-    /// Maximum number of reads, writes and new watches per second, at each member
+    /// Maximum number of reads, writes and new watches per second, counted separately on each member
     #[arg(long, value_name = "N")]
     requests: Option<NonZeroU32>,
-    /// Maximum number of open watches at each member
+    /// Maximum number of open watches on each member
     #[arg(long, value_name = "N")]
     watches: Option<NonZeroU32>,
     /// Maximum number of leases in the cluster

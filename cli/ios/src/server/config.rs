@@ -24,7 +24,7 @@ pub enum Config {
     Show {
         /// Configuration file [default: the file given with --config, or else the built-in configuration]
         file: Option<PathBuf>,
-        /// Add the origin of each value: a line of the file, an environment variable, or the default
+        /// Also show where each value comes from: a line of the file, an environment variable, or the default
         #[arg(long)]
         origin: bool,
     },
@@ -54,7 +54,7 @@ pub struct Example {
     /// Number of members [default: the number of hosts if --host names several, or else 3]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=NODES_MAX as i64))]
     pub nodes: Option<u8>,
-    /// How the members replicate requests
+    /// How the members replicate writes
     #[arg(long, value_enum, default_value_t = Preset::Simple)]
     pub preset: Preset,
     /// Host name or IP address of each member, or a single host for all members

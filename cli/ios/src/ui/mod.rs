@@ -37,10 +37,10 @@ const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 64;
 
 #[derive(Args, Debug)]
 pub struct Ui {
-    /// Listen on this port of 127.0.0.1, for example for `ssh -L` [default: a free one]
+    /// Listen on this port of 127.0.0.1, for example to forward it with `ssh -L` [default: a free port]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
-    /// Only print the link. Otherwise $BROWSER opens it, or xdg-open on a desktop
+    /// Print the link without opening it. By default, the link is opened with $BROWSER, or with xdg-open on a desktop
     #[arg(long)]
     no_open: bool,
 }

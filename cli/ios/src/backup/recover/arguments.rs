@@ -11,10 +11,13 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Recover {
-    /// Make a stopped member a cluster of one, with the data that it has
+    /// Turn a stopped member into a new single-member cluster, with the data that this member has
     ///
-    /// It asks all members first, and changes nothing if they have a leader or a quorum, or if one has taken over. The
-    /// old files are kept. Old members go into quarantine when they reach this one; a site that is cut off does not.
+    /// The command first contacts all other members. It changes nothing if they have a leader or a quorum, or if
+    /// another member has already taken over. The member's old files are kept.
+    ///
+    /// Members of the old cluster are quarantined (they stop serving clients) when they contact this member. A site
+    /// that is only cut off from the network is not quarantined, and can keep accepting writes.
     #[command(before_help = "Example:\n  ios recover takeover /var/lib/ios --accept-loss --dead n0,n1")]
     Takeover {
         /// Data directory of the member with the newest data, which `ios doctor` names
@@ -22,40 +25,42 @@ pub enum Recover {
         #[command(flatten)]
         loss: Loss,
     },
-    /// End the quarantine of a member that another cluster has displaced or taken over. The member may be running
+    /// Lift the quarantine of a member that conflicts with another cluster, for example after a takeover
     ///
-    /// From then on the member ignores that cluster. Stop it first, or there are two.
+    /// The member may be running. From then on, it ignores the other cluster. Stop the other cluster first, or there
+    /// will be two clusters.
     #[command(before_help = "Example:\n  ios recover resume /var/lib/ios")]
     Resume {
         /// Data directory of the member
         data: PathBuf,
-        /// Abandon the takeover that created this cluster, even if the member has never reached it. The member must be
-        /// stopped
+        /// Abandon the takeover that created the cluster with this id, even if this member has never had contact with
+        /// that cluster. The member must be stopped
         #[arg(long, value_name = "CLUSTER", value_parser = parse_cluster_id)]
         abandon: Option<ClusterId>,
-        /// The highest revision that the abandoned cluster has reported. Needed only if that revision has 16 digits,
-        /// as after a takeover with version 1.0.0-rc.3, or if it came from a clock that was ahead
+        /// The highest revision that the abandoned cluster has reported. Needed only if that revision has 16 digits (as
+        /// after a takeover with version 1.0.0-rc.3), or if it was derived from a clock that was ahead
         #[arg(long, requires = "abandon")]
         revision: Option<u64>,
     },
     /// Prevent a stopped member from ever voting again, so that a new cluster can start from its data
     ///
-    /// The data directory keeps its content, but `ios serve` refuses to use it. This cannot be undone.
+    /// The data directory keeps its contents, but `ios serve` no longer starts on it. This cannot be undone.
     #[command(before_help = "Example:\n  ios recover seal /var/lib/ios --config ios.toml")]
     Seal {
         /// Data directory of the member
         data: PathBuf,
     },
-    /// Show what the surviving disks hold, and whether acknowledged writes are missing. Changes nothing
+    /// Show what the surviving data directories contain, and whether acknowledged writes are missing. Changes nothing
     #[command(before_help = "Example:\n  ios recover show /var/lib/ios n2/ --config ios.toml")]
     Show {
         /// Data directories of stopped members
         #[arg(required = true)]
         data: Vec<PathBuf>,
     },
-    /// Write the state of the cluster to a file, from which `ios restore` can bootstrap a new cluster
+    /// Combine the surviving data directories into a backup file, from which `ios restore` can create a new cluster
     ///
-    /// If acknowledged writes may be missing, the command says so, writes nothing, and prints how to continue.
+    /// If acknowledged writes may be missing, the command writes no file. It explains what may be missing, and how to
+    /// continue.
     #[command(before_help = "Examples:\n  ios recover build /var/lib/ios --to recovered.ios --config ios.toml\n  \
                              ios recover build /var/lib/ios --to recovered.ios --config ios.toml --accept-loss \
                              --dead n0,n2")]
@@ -64,7 +69,8 @@ pub enum Recover {
 
 #[derive(Args, Clone, Debug)]
 pub struct Build {
-    /// Data directories of all surviving members, after `ios recover seal`. Each may hold writes that the others lack
+    /// The data directories of all surviving members, after `ios recover seal`. Name them all, because each may hold
+    /// writes that the others lack
     #[arg(required = true)]
     pub data: Vec<PathBuf>,
     /// The file to write. It has the format of a backup
@@ -79,8 +85,8 @@ pub struct Loss {
     /// Continue even though acknowledged writes may be missing
     #[arg(long)]
     pub accept_loss: bool,
-    /// All voters whose disks are lost for good, such as n0,n2, or their zones. If one comes back, there are two
-    /// clusters
+    /// All voters whose data directories are permanently lost, such as n0,n2, or the zones of these voters. They must
+    /// never be started again, or there will be two clusters
     #[arg(long, value_name = "MEMBER,...", value_delimiter = ',', requires = "accept_loss")]
     dead: Vec<String>,
 }

@@ -21,35 +21,35 @@ use std::{ffi::OsString, os::unix::ffi::OsStrExt};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum UsageCommand {
-    /// List recent elections, restarts, changes of members and problems
+    /// List recent elections, restarts, membership changes and problems
     ///
-    /// Each member keeps its own events, also across restarts, and needs no leader to tell them. The exit code is 8 if
-    /// a member is missing from the result.
+    /// Each member keeps its own events, even across restarts, and can report them while the cluster has no leader. The
+    /// exit code is 8 if the events of a member could not be fetched.
     #[command(before_help = "Examples:\n  ios events\n  ios events --from 15m\n  ios events -o json")]
     Events {
-        /// Begin at this age or time, such as 15m or 2026-12-28T11:40Z
+        /// Show only events since this age or time, such as 15m or 2026-12-28T11:40Z
         #[arg(long, value_name = "WHEN", alias = "since")]
         from: Option<PointInTime>,
-        /// End at this age or time
+        /// Show only events up to this age or time
         #[arg(long, value_name = "WHEN", alias = "until")]
         to: Option<PointInTime>,
-        /// Show only errors, such as a lost quorum or a full quota, and their ends
+        /// Show only errors, such as a lost quorum or a full quota, and the events that report their resolution
         #[arg(long)]
         errors: bool,
         /// Show only the last N events [default: 50, or all with --from or in JSON]
         #[arg(long, value_name = "N")]
         limit: Option<usize>,
     },
-    /// Show the busiest clients and prefixes of all members
+    /// Show the busiest clients and key prefixes across all members
     ///
-    /// The rates cover the last 5 to 10 seconds. On a terminal, the table is redrawn until Ctrl-C. Otherwise it is
-    /// printed once, and the exit code is 8 if a member is missing from the result.
+    /// The rates cover the last 5 to 10 seconds. On a terminal, the table is refreshed until you press Ctrl-C.
+    /// Otherwise it is printed once, and the exit code is 8 if the data of a member could not be fetched.
     #[command(before_help = "Examples:\n  ios top\n  ios top --once --limit 3\n  ios top -o json")]
     Top {
         /// Print once, even on a terminal
         #[arg(long)]
         once: bool,
-        /// Redraw after this time
+        /// Refresh the table at this interval
         #[arg(
             long,
             value_name = "TIME",
@@ -64,17 +64,18 @@ pub enum UsageCommand {
     },
     /// List the connections, sessions and watches of all members
     ///
-    /// The exit code is 8 if a member is missing from the result.
+    /// The exit code is 8 if the data of a member could not be fetched.
     #[command(before_help = "Examples:\n  ios clients\n  ios clients -o json")]
     Clients,
-    /// Show the keys, bytes and history of each prefix, and the largest keys
+    /// Show the number of keys, the size and the history of each prefix, and the largest keys
     ///
-    /// The sizes count both keys and values. A prefix includes the prefixes below it. No value is transferred.
+    /// Sizes include both keys and values. The totals of a prefix include the prefixes below it. The command does not
+    /// download any values.
     #[command(before_help = "Examples:\n  ios du\n  ios du /registry/ --depth 2")]
     Du {
         /// Measure only keys with this prefix
         prefix: Option<OsString>,
-        /// Show this many levels below the prefix. A slash ends a level
+        /// Show this many levels below the prefix. Levels are separated by slashes
         #[arg(short, long, value_name = "N", default_value_t = 1)]
         depth: u8,
         /// Show at most this many prefixes [default: 20, or all in JSON]

@@ -32,7 +32,7 @@ pub const FIRST_USER: &str = "root";
 
 #[derive(Args, Clone, Debug)]
 pub struct Certificates {
-    /// The directory of the certificates [default: tls, next to the --config file]
+    /// The directory that holds the certificates [default: tls, next to the --config file]
     #[arg(long, global = true, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -47,19 +47,24 @@ impl Certificates {
 
 #[derive(Subcommand, Clone, Debug)]
 enum Action {
-    /// Make the CAs, and certificates for all members and for the user named root; print the TLS table for ios.toml
+    /// Create the certificate authorities (CAs), and certificates for all members and for the user root
+    ///
+    /// The command prints the `[tls]` table that you need to add to ios.toml.
     #[command(before_help = "Example:\n  ios tls init --config ios.toml >> ios.toml")]
     Init {
-        /// To change the CAs: make certificates for the same users and hosts as in this directory
+        /// Create certificates for the same users and hosts as in this directory. Use this to replace the CAs
         #[arg(long, value_name = "DIR")]
         like: Option<PathBuf>,
         #[command(flatten)]
         options: ForMembers,
     },
-    /// List the certificates and when they end. Without the authority, as on a member's machine, list the files there
+    /// List the certificates and when they expire
+    ///
+    /// On a machine without tls/authority, such as a member's machine, the command lists the certificate files that it
+    /// finds.
     #[command(alias = "ls", before_help = "Example:\n  ios tls list")]
     List,
-    /// Make the certificate of a client
+    /// Create a client certificate for a user
     #[command(before_help = "Example:\n  ios tls issue billing")]
     Issue {
         /// The user, which becomes the common name of the certificate
@@ -68,25 +73,25 @@ enum Action {
         #[command(flatten)]
         lifetime: Lifetime,
     },
-    /// Make new certificates for all members and users that are not revoked, with the same hosts and lifetimes
+    /// Renew the certificates of all members and users that are not revoked, with the same hosts and lifetimes
     ///
-    /// Run it on the machine that has tls/authority, and copy the files that it lists. It needs no cluster, so it also
-    /// works after everything has expired. It includes members that are new in the configuration file, and extends the
-    /// CAs and the revocation list before they end.
+    /// Run this command on the machine that has tls/authority, then copy the files that it lists. The command does not
+    /// contact the cluster, so it also works after all certificates have expired. It also creates certificates for
+    /// members that are new in the configuration file, and extends the CAs and the revocation list before they expire.
     #[command(
         before_help = "Examples:\n  ios tls renew --config ios.toml\n  ios tls renew n3 billing --config ios.toml"
     )]
     Renew {
-        /// Users, or members such as n3 [default: all]
+        /// The users or members (such as n3) whose certificates to renew [default: all]
         #[arg(value_name = "NAME", value_parser = parse_owner)]
         owners: Vec<String>,
-        /// Hosts that the members' certificates no longer need, as `ios tls list` shows them
+        /// Remove these hosts from the members' certificates. Write them as `ios tls list` shows them
         #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
         drop_host: Vec<String>,
         #[command(flatten)]
         options: ForMembers,
     },
-    /// Revoke all certificates that were made for a user or a member so far
+    /// Revoke all certificates that have been issued to a user or a member so far
     #[command(before_help = "Examples:\n  ios tls revoke billing\n  ios tls revoke n2")]
     Revoke {
         /// A user, or a member such as n2
@@ -96,7 +101,7 @@ enum Action {
 
 #[derive(Args, Clone, Debug)]
 struct Lifetime {
-    /// For how many days the certificates are valid [default: 365, or as before in a renewal]
+    /// Number of days for which the certificates are valid [default: 365; a renewal keeps the previous lifetime]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX.into()))]
     days: Option<u32>,
@@ -108,7 +113,7 @@ struct ForMembers {
     #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',', value_parser = parse_host)]
     hosts: Vec<String>,
     /// Make the members' certificates valid for every host in this domain, so that all pods of a StatefulSet can share
-    /// those of n0
+    /// the certificates of n0
     #[arg(long, value_name = "DOMAIN", value_parser = parse_domain)]
     domain: Option<String>,
     #[command(flatten)]

@@ -27,17 +27,17 @@ const MEMBER_FAULT_INTERVAL: Nanos = Nanos::secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct FaultOptions {
-    /// Fail calls and members on purpose, to test a client. KINDS is `all`, or a list of lost-reply, late-write,
-    /// refusal, broken-watch, compacted-watch, late-events, stale-read, expired-lease, expired-token, crash, pause and
-    /// partition. Only for temporary data
+    /// Inject faults into requests and members, to test how a client handles them. KINDS is `all`, or a comma-separated
+    /// list of lost-reply, late-write, refusal, broken-watch, compacted-watch, late-events, stale-read, expired-lease,
+    /// expired-token, crash, pause and partition. Faults are allowed only with temporary data
     #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
     // This conflicts with `--data`, because a directory that is kept may hold real data.
     #[arg(conflicts_with = "data")]
     faults: Option<String>,
-    /// Make the same decisions about faults as the run that has printed this seed [default: random]
+    /// Repeat the random choices of faults from an earlier run, which printed this seed [default: random]
     #[arg(long, value_name = "N", requires = "faults")]
     seed: Option<u64>,
-    /// Fail only calls about keys with this prefix. Then `all` includes no faults of members
+    /// Inject faults only into requests for keys with this prefix. `all` then leaves out crashes, pauses and partitions
     #[arg(long, value_name = "KEY", requires = "faults")]
     prefix: Option<String>,
 }

@@ -54,23 +54,23 @@ const SMALL_SEGMENTS: &str = "[journal]\nsegment_bytes = \"2MiB\"\nsegment_recor
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_value_name = "SUBCOMMAND")]
 pub struct Dev {
-    /// Number of members [default: 3, or as many as in the --config file, whose other settings apply too]
+    /// Number of members [default: 3, or the number of members in the --config file, whose other settings also apply]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=10))]
     pub nodes: Option<u8>,
-    /// Client port of the first member. Peer ports begin 10 above it, and HTTP ports 4265 above it [default:
-    /// 8080; for a command without --data, free ports]
+    /// Client port of the first member. Peer ports start at this port plus 10, and HTTP ports at this port plus 4265
+    /// [default: 8080; free ports are chosen if you give a COMMAND and no --data]
     #[arg(long, value_name = "PORT")]
     pub base_port: Option<u16>,
-    /// Keep the data in this directory. Without it, data is temporary and removed at the end
+    /// Keep the data in this directory. By default, the data is temporary, and is deleted when the cluster stops
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Make certificates, and require TLS with these certificates on every port
+    /// Generate certificates, and require TLS with these certificates on every port
     #[arg(long)]
     pub tls: bool,
     #[command(flatten)]
     pub faults: FaultOptions,
-    /// Run this command once the cluster serves, and exit with its code. IOS_ENDPOINTS and ETCDCTL_ENDPOINTS lead it to
-    /// the cluster
+    /// Run this command as soon as the cluster is ready, and exit with the command's exit code. The command finds the
+    /// cluster's addresses in IOS_ENDPOINTS and ETCDCTL_ENDPOINTS
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
     #[command(subcommand)]
@@ -88,15 +88,16 @@ impl Dev {
 pub enum DevAction {
     /// Crash, stop, restart, pause, resume or partition members of a running `ios dev`, or heal its partitions
     ///
-    /// A member is n0, n1 and so on, `leader`, `follower` or `all`; in a partition also `rest`. With `for=TIME`, the
-    /// fault ends by itself. The terminal of `ios dev` takes the same words.
+    /// Name a member as n0, n1 and so on, or as `leader`, `follower` or `all`. In a partition, `rest` means all other
+    /// members. With `for=TIME`, the fault ends automatically after that time. You can also type the same commands into
+    /// the terminal in which `ios dev` runs.
     #[command(before_help = "Examples:\n  ios dev fault crash leader for=2s\n  ios dev fault pause n1\n  \
                              ios dev fault 'partition leader | rest'\n  ios dev fault heal")]
     Fault {
-        /// The fault, as in a scenario
+        /// The fault, written as in a scenario of the simulator
         #[arg(required = true)]
         words: Vec<String>,
-        /// The socket of `ios dev`. Needed only if several run
+        /// The control socket of `ios dev`. Needed only if several instances of `ios dev` are running
         #[arg(long, value_name = "PATH", env = control::SOCKET_VARIABLE)]
         socket: Option<PathBuf>,
     },
@@ -277,6 +278,7 @@ impl Run<'_> {
         let peers = self.cluster.addresses.iter().map(|member| member.peer).collect();
         let member_options = MemberOptions {
             log,
+            socket: control.path.clone(),
             faults: self.faults.as_ref().and_then(Faults::variable_value),
             shares_terminal: launcher.is_none(),
             has_stop_signal: events.has_stop_signal.clone(),
