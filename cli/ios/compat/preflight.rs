@@ -52,7 +52,7 @@ fn preflight_measures_what_a_restore_holds() {
     assert_eq!(commands.len(), 2);
     for command in commands {
         let (code, text) = exit_code_and_output(&mut shell(&machine, &command.replace(ADDRESSES[0], &etcd.address)));
-        assert!(code == 0 && text.ends_with("\nIos can take over\n"), "{command}: {text}");
+        assert!(code == 0 && text.ends_with("\nIos can replace this etcd\n"), "{command}: {text}");
     }
 
     let restored: Value = serde_json::from_str(&restore_cluster(1, &snapshot, &[]).ios(&["status", "--json"])).unwrap();

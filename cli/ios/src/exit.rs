@@ -184,7 +184,7 @@ impl CommandError {
     /// the outcome of that request is unknown, the operation itself was not done.
     pub fn into_preparation_error(self) -> Self {
         match self.exit {
-            Exit::Unknown => Self::new(Exit::Unreachable, "not done: the cluster did not answer in time"),
+            Exit::Unknown => Self::new(Exit::Unreachable, "not done: the cluster did not respond in time"),
             _ => self,
         }
     }
@@ -220,7 +220,7 @@ impl From<ReplyError> for CommandError {
     fn from(error: ReplyError) -> Self {
         match error {
             ReplyError::Rejected(error) => Self::new(Exit::NotDone, format!("not done: {error}")),
-            ReplyError::Unexpected => Self::new(Exit::Error, "invalid answer: it does not match the command"),
+            ReplyError::Unexpected => Self::new(Exit::Error, "invalid response: it does not match the request"),
         }
     }
 }

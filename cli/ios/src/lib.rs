@@ -46,7 +46,7 @@ use std::process::ExitCode;
 
 /// The warning that a debug build prints for commands whose speed matters.
 pub const UNOPTIMISED_WARNING: &str =
-    "this build is not optimised; for real load or measurements, build with `--release`";
+    "this is a debug build, which is slow; for real load or measurements, build with `--release`";
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
@@ -95,7 +95,9 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     match command {
         Command::Init(arguments) => serve::init(&global, &arguments),
         Command::Serve(serve) => serve::serve(&global, &serve),
-        Command::Etcd { .. } => Err(CommandError::new(Exit::Usage, "`etcd` must be the first word: ios etcd FLAGS")),
+        Command::Etcd { .. } => {
+            Err(CommandError::new(Exit::Usage, "`etcd` must be the first argument: ios etcd FLAGS"))
+        }
         Command::Dev(dev) => dev::run(&global, &dev),
         Command::Repl => repl::run(&global),
         Command::Status => status::run(&global),

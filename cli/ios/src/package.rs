@@ -92,7 +92,8 @@ fn default_to_service_data(member: &mut MemberArguments, variables: &Variables) 
         (Some(given_id), Some(service_id)) if is_service && given_id != service_id => {
             let file = package::MEMBER_VARIABLES;
             let message = format!(
-                "{file} says that this machine runs {service_id}. Run the command on that of {given_id}, or omit --id"
+                "{file} says that this machine runs {service_id}. Run the command on the machine of {given_id}, or \
+                 omit --id"
             );
             Err(CommandError::new(Exit::Usage, message))
         }
@@ -116,8 +117,8 @@ fn usable_credentials(global: &Global, mut credentials: Variables) -> Result<Var
     let denied_key = credentials.get("IOS_CERT_KEY").filter(|key| is_denied(&Path::new(key))).map(|key| quoted(key));
     if let Some(key) = denied_key.as_ref().filter(|_| !has_user && global.tls.cacert.is_none()) {
         let message = format!(
-            "you may not read {key}, the key of this machine. Repeat the command with sudo, or name your own \
-             certificate with --cacert, --cert and --cert-key"
+            "you have no permission to read {key}, this machine's private key. Repeat the command with sudo, or use \
+             your own certificate with --cacert, --cert and --cert-key"
         );
         return Err(CommandError::new(Exit::Usage, message));
     }

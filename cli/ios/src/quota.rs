@@ -196,9 +196,9 @@ pub fn check_import(current: Utilization, state_bytes: u64) -> Result<(), Comman
     }
     let file = ClusterFile::default();
     let message = format!(
-        "nothing was written: the data would take {}, but the quota of the cluster is {}\n\
-         with default settings, each member needs {}MiB of memory and {}MiB of disk space\n\
-         raise those, and `max_state_bytes` or --quota-backend-bytes if it is set; then restart the members one by one",
+        "nothing was written: the data would take {}, but the quota of the cluster is {}\nwith default settings, \
+         each member needs {}MiB of memory and {}MiB of disk space\nadd memory or disk space, and raise \
+         `max_state_bytes` or --quota-backend-bytes if it is set; then restart the members one by one",
         format_size(state_bytes),
         format_size(current.limit),
         Need::of_memory(&file, state_bytes).recommended >> 20,

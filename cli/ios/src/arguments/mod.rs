@@ -41,9 +41,9 @@ Examples:
   ios                                             open the interactive client (same as `ios repl`)
   ios put greeting hello && ios get greeting      write and read a key
   ios status                                      show the state of every member
-  ios doctor                                      find problems and print how to solve them
+  ios doctor                                      find problems and print how to fix them
 
-  Run one member of a cluster of several machines:
+  Run one member of a cluster that spans several machines:
   ios init --id 0 --config ios.toml --data /var/lib/ios
   ios serve --id 0 --config ios.toml --data /var/lib/ios";
 
@@ -51,14 +51,14 @@ const EXIT_CODES: &str = "\
 Exit codes:
    0  success
    1  error
-   2  wrong usage or configuration
-   3  key not found, or condition false
+   2  invalid command line or configuration
+   3  the key was not found, or a condition was false
    4  not done: the operation has not taken effect and never will
    5  outcome unknown: the operation may have taken effect
-   6  no member answers, or there is no quorum
-   8  unhealthy
-  `ios lock`, `ios elect`, `ios semaphore` and `ios register` exit with the code of their command, or with:
-   9  the lock was not obtained, because others hold it
+   6  no member responds, or the cluster has no quorum
+   8  a check found a problem: the cluster, a member or a data directory is unhealthy
+  `ios lock`, `ios elect`, `ios semaphore` and `ios register` exit with the exit code of their command, or with:
+   9  the lock was not obtained, because another client holds it
   10  the command was interrupted, because the lock could not be kept
   13  a process of the command cannot be killed
  126  the command cannot be run
@@ -66,7 +66,7 @@ Exit codes:
   `ios serve` also exits with:
   10  disk failure
   11  internal error
-  12  the member's state differs from that of other members";
+  12  the member's state differs from the state of other members";
 
 /// A replicated key-value store that keeps small, important data consistent on several machines.
 #[derive(Parser, Debug)]
@@ -137,7 +137,7 @@ impl Arguments {
             Some(Command::Kv(KvCommand::Export { .. })) if format == Format::Json => return Ok(arguments),
             Some(command) if command.accepts_output_format() => return Ok(arguments),
             None | Some(Command::Repl) => {
-                "the interactive client has one format; use a single command, such as: ios get KEY --output json"
+                "the interactive client has only one output format; use a single command, such as: ios get KEY --output json"
             }
             Some(_) => "this command has only one output format",
         };
@@ -182,7 +182,7 @@ pub enum Command {
     Init(MemberArguments),
     /// Run one member of a cluster
     #[command(before_help = "Examples:\n  ios serve --id 0 --config ios.toml --data /var/lib/ios\n  \
-                             ios serve --id 0 --init        a cluster of one, data in ./ios-data-0")]
+                             ios serve --id 0 --init        a single-member cluster, with its data in ./ios-data-0")]
     Serve(Serve),
     /// Run one member with etcd's flags, environment variables or configuration file
     ///
@@ -219,7 +219,7 @@ pub enum Command {
     /// Raft. COMMITTED and APPLIED are positions in the replicated log. LAG is the number of committed log entries that
     /// the member has not applied yet. `-o wide` adds more columns, and `ios doctor` lists all problems.
     #[command(before_help = "Examples:\n  ios status\n  ios status -o wide\n  \
-                             ios status --endpoints 10.0.0.1:7200    one member is enough")]
+                             ios status --endpoints 10.0.0.1:7200    the address of one member is enough")]
     Status,
     #[command(flatten)]
     Usage(UsageCommand),
@@ -234,8 +234,10 @@ pub enum Command {
     ///
     /// The exit code is 0 if the cluster is healthy, 8 if a member is unhealthy, and 6 if the cluster cannot commit
     /// writes.
-    #[command(before_help = "Examples:\n  ios health\n  ios health --timeout 2s -o json    for a monitor\n  \
-                             systemctl restart ios && ios health --wait")]
+    #[command(
+        before_help = "Examples:\n  ios health\n  ios health --timeout 2s -o json    for a monitoring system\n  \
+                             systemctl restart ios && ios health --wait"
+    )]
     Health {
         /// Repeat the check until the cluster is healthy, for at most this long [default: 60s]
         #[arg(
@@ -301,12 +303,16 @@ pub enum Command {
     ///
     /// 3. Move the old data directory aside. Start the member as a service, or with `--join HOST:PORT --replace`.
     #[command(subcommand)]
-    #[command(before_help = "On the member with the newest data, which `ios doctor` names:\n  \
+    #[command(
+        before_help = "To continue from one member, run this on the member with the newest data, which `ios doctor` \
+                             names:\n  \
                              ios recover takeover /var/lib/ios\n\
-                             To combine several disks, seal each on its machine. Each step prints the next one:\n  \
+                             To combine the data of several members, first seal each data directory on its machine.\n\
+                             Each step prints the next one:\n  \
                              ios recover seal /var/lib/ios\n  \
                              ios recover build DIRECTORIES --to recovered.ios\n  \
-                             ios restore recovered.ios")]
+                             ios restore recovered.ios"
+    )]
     Recover(Recover),
     /// Transfer leadership to another member
     #[command(before_help = "Examples:\n  ios transfer           to the follower that responds fastest\n  \

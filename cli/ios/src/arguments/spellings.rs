@@ -56,11 +56,11 @@ const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or
 /// words wins. In a tie, the translation wins.
 const HINTS: &[(&str, &str)] = &[
     // Commands of etcdctl.
-    ("alarm", "to see all problems: ios doctor. To clear the alarm of an operator: ios cluster disarm"),
+    ("alarm", "to see all problems: ios doctor. To clear an alarm raised by hand: ios cluster disarm"),
     ("acl", "to give a user access to the keys with a prefix: ios user add NAME --prefix PREFIX"),
     ("check", "to measure a cluster: ios bench run. To check it: ios doctor"),
-    ("defrag", "Ios needs no defragmentation. To forget old revisions: ios compact REVISION"),
-    ("endpoint hashkv", "members compare their states automatically. To see whether all is well: ios doctor"),
+    ("defrag", "Ios needs no defragmentation. To discard old revisions: ios compact REVISION"),
+    ("endpoint hashkv", "members compare their states automatically. To check the cluster: ios doctor"),
     ("endpoint", "use ios status, or ios health"),
     ("make-mirror", "to copy a running etcd and follow its changes: ios import --etcd http://HOST:PORT"),
     ("member promote", "to give a vote to a member that has joined: ios member add ID"),
@@ -88,7 +88,7 @@ const HINTS: &[(&str, &str)] = &[
     ("strlen", "use ios get KEY --raw | wc -c"),
     (
         "type|select|hset|hget|hgetall|hdel|sadd|srem|smembers|zadd|zrange",
-        "Ios has one space of keys with plain values. Group them by a prefix: ios put user/name Ada; ios ls user/",
+        "Ios has one keyspace with plain values. Group them by a prefix: ios put user/name Ada; ios ls user/",
     ),
     ("lpush|rpush|lpop|rpop|lrange", "for a queue: ios put jobs/ VALUE --sequential; ios ls jobs/ --limit 1"),
     ("config get|set", "use ios config show for a file, and ios cluster show or ios cluster set for the cluster"),
@@ -112,7 +112,7 @@ const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
 
 /// Rows of (Ios commands, options of other programs that these commands lack, what to do instead).
 const OPTION_HINTS: &[(&str, &str, &str)] = &[
-    ("get|ls", "--order|--sort-by", "Ios lists in the order of the keys. To sort otherwise: ios ls -o json | jq"),
+    ("get|ls", "--order|--sort-by", "Ios lists in the order of the keys. For another order: ios ls -o json | jq"),
     ("put", "--prev-kv", "to see the previous value: ios txn 'get KEY; put KEY VALUE'"),
     ("put", "--ignore-value", "specify the value again: ios put KEY VALUE --lease ID"),
     ("delete", "--prev-kv", "to see the previous value: ios txn 'get KEY; delete KEY'"),

@@ -84,12 +84,12 @@ fn inspect_directory(global: &Global, archive: &Archive) -> Result<Exit, Command
     text.extend(corruption.iter().map(|message| format!("damage    {message}\n")));
     let (state, exit) = match (corruption.is_empty(), has_gaps) {
         (true, false) => ("whole and undamaged", Exit::Ok),
-        (true, true) => ("undamaged, but no moment in a gap can be restored", Exit::NotDone),
+        (true, true) => ("undamaged, but points in time within a gap cannot be restored", Exit::NotDone),
         _ if matches!(corruption[..], [BackupError::Defective { defect: Defect::TwoClusters(..), .. }]) => {
-            ("no file is damaged, but a restore needs --timeline", Exit::NotDone)
+            ("no file is damaged, but they belong to several clusters, so a restore needs --timeline", Exit::NotDone)
         }
         _ if matches!(corruption[..], [BackupError::Defective { defect: Defect::AheadOfLast, .. }]) => {
-            ("no file is damaged, but a restore needs the path of one", Exit::NotDone)
+            ("no file is damaged, but a restore needs the path of a single backup file", Exit::NotDone)
         }
         (false, _) => ("damaged. Move the damaged files away, so that a restore uses the others", Exit::NotDone),
     };

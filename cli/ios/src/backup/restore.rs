@@ -64,7 +64,9 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     print_notice(source);
     if leases > 0 {
         let lease_handling = match policy {
-            RestoredLeases::Keep => "are kept, with new lease ids and restarted TTLs; --drop-leases leaves them out",
+            RestoredLeases::Keep => {
+                "are kept, with new lease ids and restarted TTLs; to leave them out, use --drop-leases"
+            }
             RestoredLeases::Drop => "are left out",
         };
         print_notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));
@@ -77,11 +79,15 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let mut others = archive.other_clusters(head.cluster);
     others.retain(|other| ancestors.iter().all(|ancestor| ancestor.cluster != *other));
     if !ancestors.is_empty() {
-        print_notice("this cluster began with a restore; `ios backup inspect` lists the earlier ones, for --timeline");
+        print_notice(
+            "this cluster was itself restored from an earlier cluster. `ios backup inspect` lists the earlier \
+             clusters, which you can select with --timeline",
+        );
     }
     for other in others {
         print_notice(format_args!(
-            "warning: the directory also holds another cluster. To restore that one: --timeline {other}"
+            "warning: the directory also holds backups of another cluster. To restore that cluster instead, use \
+             --timeline {other}"
         ));
     }
     warn_if_clock_is_wrong(origin, &head);
@@ -107,14 +113,18 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let start = command.start_text().unwrap_or_else(|| "ios serve".to_owned());
     if package::is_service(config_file, &data) {
         print_notice(
-            "once the cluster runs, restart its clients, and start ios-backup on the machine that takes backups",
+            "when the cluster is running, restart its clients, and start the service ios-backup on the machine that \
+             takes backups",
         );
-        print_notice("if that machine is new, it first needs the archive, backup.env and the certificate named there");
+        print_notice(
+            "if that machine is new, first copy the archive, backup.env and the certificate that backup.env names to \
+             it",
+        );
         print_notice(format_args!("start this member, after all members of the old cluster have stopped:\n  {start}"));
     } else if is_running {
         print_notice(format_args!(
-            "a process listens at {address} already. If it is {id} and waits for this data directory, it continues by \
-             itself. Otherwise stop it, and run: {start}"
+            "a process is already listening at {address}. If that process is {id}, waiting for this data directory, \
+             it continues by itself. Otherwise stop it, and run: {start}"
         ));
     } else {
         print_notice(format_args!("start this member: {start}"));
@@ -168,8 +178,8 @@ fn describe_backup_origin(file: &Location, Head { cluster, time, .. }: &Head, ha
     let source = if *cluster == etcd::CLUSTER { "etcd".to_owned() } else { format!("the cluster {cluster} at {time}") };
     let mut text = format!("source: {source}, from {file}\nauthentication is {authentication}");
     if matches!(file, Location::Local(path) if path.ends_with(etcd::DATABASE)) {
-        text += "\nwarning: this is the database of one member. It has all writes of that member's WAL, but other \
-                 members may have later ones";
+        text += "\nwarning: this is the database of a single member. It includes all writes in that member's WAL, but \
+             other members may have newer writes";
     }
     text
 }
@@ -181,8 +191,8 @@ fn warn_if_clock_is_wrong(origin: Origin, head: &Head) {
         print_notice(format_args!("warning: {warning}"));
     } else if now < head.time {
         print_notice(format_args!(
-            "warning: the clock of this machine shows {now}, but the backup was taken at {}. The first revision comes \
-             from the time of day, so check the clock before the cluster starts",
+            "warning: the clock of this machine shows {now}, but the backup was taken at {}. The new cluster derives \
+             its first revision from the current time, so check the clock before you start the cluster",
             head.time
         ));
     }

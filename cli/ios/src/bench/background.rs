@@ -291,7 +291,9 @@ impl Worker {
                 sent += 1;
             }
             let limit = self.driver.now() + TIMEOUT;
-            self.driver.run_iteration(Some(limit)).map_err(|error| CommandError::system("wait for answers", error))?;
+            self.driver
+                .run_iteration(Some(limit))
+                .map_err(|error| CommandError::system("wait for responses", error))?;
             for Completion { outcome, .. } in self.driver.completions() {
                 completed += 1;
                 match outcome {

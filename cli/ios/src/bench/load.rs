@@ -380,7 +380,7 @@ impl PendingRequests {
 }
 
 fn poll_error(error: std::io::Error) -> CommandError {
-    CommandError::new(Exit::Error, format!("cannot wait for answers: {error}"))
+    CommandError::new(Exit::Error, format!("cannot wait for responses: {error}"))
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub fn print_run(
         return print_line(run);
     }
     let mut rows = vec![("put", &measurement.put_latencies), ("get", &measurement.get_latencies)];
-    rows.extend(background.map(|background| ("from put answer to watch event", &background.event_latency)));
+    rows.extend(background.map(|background| ("from put response to watch event", &background.event_latency)));
     rows.retain(|(_, times)| !times.is_empty());
     let mut text = latency_table(&rows);
     let mut add_line = |sentence: String| {

@@ -58,7 +58,9 @@ struct Guard {
 }
 
 pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
-    let usage_error = || CommandError::new(Exit::Usage, "`ios guard` is started by `ios lock`, not by hand");
+    let usage_error = || {
+        CommandError::new(Exit::Usage, "`ios guard` is an internal command of `ios lock`, and cannot be run directly")
+    };
     let (socket, stdin) = connect_to_parent().ok_or_else(usage_error)?;
     let mut requests = read_messages(socket.try_clone().map_err(|error| CommandError::system("copy a socket", error))?);
     let Some(GuardRequest::Start(policy, deadline)) = requests.next() else { return Err(usage_error()) };
@@ -138,12 +140,14 @@ impl Guard {
             {
                 let leftovers = tree::describe_processes(&tree::descendants(&[]));
                 self.stop(self.policy.grace);
-                self.send_notice(format!("the command has ended; ending what it has left running: {leftovers}"));
+                self.send_notice(format!(
+                    "the command has exited; terminating the processes that it left running: {leftovers}"
+                ));
             }
             if self.deadline.terminate_at <= now {
                 self.deadline.terminate_at = Time::NEVER;
                 self.send_sigterm();
-                self.send_notice("the lock was not refreshed in time; the command gets SIGTERM".to_owned());
+                self.send_notice("the lock was not refreshed in time; sending SIGTERM to the command".to_owned());
             }
             let kill_at = self.deadline.kill_at.min(self.stop_deadline.unwrap_or(Time::NEVER));
             if kill_at <= now {

@@ -280,7 +280,9 @@ fn supervise_guard(
             };
             tree::kill_descendants(spared, reap, |survivors| notify(CommandEvent::Survivors(survivors)));
         }
-        let notice = format!("the command has ended, because its guard process has ended with exit code {code}");
+        let notice = format!(
+            "the command was terminated, because the guard process that supervises it has exited with exit code {code}"
+        );
         notify(CommandEvent::Notice(notice));
         CommandExit { code, was_interrupted: false }
     });

@@ -48,8 +48,8 @@ pub fn warn_about_other_machine(file: &ClusterFile, id: NodeId) {
         && local != id
     {
         print_notice(format_args!(
-            "warning: this machine has the address of {local}, not that of {id}. To run {local} here, delete the \
-             new directory, and use --id {}",
+            "warning: this machine has the address of {local}, not the address of {id}. To run {local} here, delete \
+             the new directory, and use --id {}",
             local.0
         ));
     }
@@ -97,7 +97,8 @@ pub fn check_new_addresses(membership: &Membership, change: &Change, timeout: Na
                     Some(other) => Err(format!("{id} would use it as its `{}` address too", other.setting_name())),
                     None if !*can_probe => {
                         print_notice(format_args!(
-                            "warning: {address} is not probed: the members' addresses do not work here"
+                            "warning: {address} was not checked, because the members' addresses cannot be reached \
+                             from this machine"
                         ));
                         if matches!(Address::from(address.as_str()), Address::Fixed(_)) {
                             check_host(membership, *id, port, address)
@@ -137,7 +138,7 @@ fn is_in_network_of(membership: &Membership) -> bool {
 fn check_host(membership: &Membership, id: NodeId, port: Port, address: &str) -> Result<(), String> {
     let ip = resolve(address).map_err(|error| format!("the host name cannot be resolved ({error})"))?;
     if ip.is_unspecified() {
-        return Err(format!("a member can listen on {ip}, but nobody can connect to it"));
+        return Err(format!("a member can listen on {ip}, but other machines cannot connect to that address"));
     }
     // Loopback is allowed for `etcd`, because etcd clients may run on each member's machine. A host name that
     // resolves to loopback here is allowed too, because other machines may resolve it to a different address.
@@ -163,10 +164,10 @@ fn check_port(membership: &Membership, id: NodeId, port: Port, address: &str, ti
         Ok(ClientResponse::Members { cluster: Some(remote), .. })
             if cluster.is_some_and(|own_cluster| own_cluster != remote.id) =>
         {
-            Err("a member of another cluster answers there".to_owned())
+            Err("a member of another cluster is listening at that address".to_owned())
         }
         Ok(ClientResponse::Members { node, .. }) if node != id || port == Port::Peer => {
-            Err(format!("{node} serves clients there"))
+            Err(format!("{node} serves clients at that address"))
         }
         Ok(_) => Ok(()),
         Err(RequestError::NotDelivered(error)) if !is_closed_port(&error) => {

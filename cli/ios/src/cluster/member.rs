@@ -191,7 +191,7 @@ impl Reserve {
             let peer = parse_address(&self.peer.replace("{id}", &id.0.to_string()));
             let peer = peer.map_err(|reason| CommandError::new(Exit::Usage, format!("--peer: {reason}")))?;
             if is_wildcard(&peer) {
-                return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
+                return Err(CommandError::new(Exit::Usage, format!("--peer: other members cannot connect to {peer}")));
             }
             let role = self.placement.role(global, membership, *id)?;
             let zone = self.placement.zone.clone().unwrap_or_default();

@@ -67,7 +67,7 @@ fn disarm(global: &Global) -> Result<Exit, CommandError> {
     global.cluster().operator()?.membership()?;
     let members = query_all(&global.cluster())?;
     let report = leader(&members).and_then(|leader| leader.response.as_ref().ok());
-    let no_leader = || CommandError::new(Exit::Unreachable, "no leader answers; see `ios doctor`");
+    let no_leader = || CommandError::new(Exit::Unreachable, "no leader responds; run `ios doctor` to find the cause");
     let alarms = &report.ok_or_else(no_leader)?.usage.alarms;
     with_store(global, |store| {
         for &alarm in alarms {

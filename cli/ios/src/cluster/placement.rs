@@ -63,8 +63,8 @@ impl NewPlacement {
             let cluster = global.cluster();
             let address = membership.learners.get(&id)?.addresses.client.as_ref()?;
             let report = query_report(cluster.at(address), cluster.member_timeout());
-            let report =
-                report.inspect_err(|error| print_notice(format_args!("warning: {id} does not tell its role: {error}")));
+            let report = report
+                .inspect_err(|error| print_notice(format_args!("warning: {id} did not report its role: {error}")));
             Some(report.ok()?.host.configured_role).filter(|role| *role != ConfiguredRole::Voter)
         };
         Ok(match self.role.or(reserved_role).or_else(configured_role) {

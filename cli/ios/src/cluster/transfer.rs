@@ -23,7 +23,7 @@ pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, CommandError> {
             Err(CommandError::new(Exit::NotDone, format!("not done: {rejection}")))
         }
         (Leader { node, .. }, _) => {
-            Err(CommandError::new(Exit::Unknown, format!("outcome unknown: {node} gave an unexpected answer")))
+            Err(CommandError::new(Exit::Unknown, format!("outcome unknown: {node} sent an unexpected response")))
         }
     }
 }

@@ -76,7 +76,7 @@ pub fn send_to_leader(global: &Global, request: &Admin) -> Result<(Leader, Clien
                 Err(error) | Ok((Err(RequestError::NotDelivered(error)), _)) => error,
                 // The command may have taken effect, so it is not retried: another member could execute it again.
                 Ok((Err(RequestError::NoResponse(error)), _)) => {
-                    let message = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
+                    let message = format!("outcome unknown: {endpoint} does not respond: {error}; see `ios status`");
                     return Err(CommandError::new(Exit::Unknown, message));
                 }
             };

@@ -136,7 +136,8 @@ fn parse_partial_time(
             // This is often a time from another zone, and a revert to yesterday would undo a whole day of changes.
             _ => {
                 return Err(format!(
-                    "it is only {:.0} in that time zone; for yesterday, write {yesterday}, and for UTC, {text}Z",
+                    "it is only {:.0} in that time zone, so this time is in the future; for yesterday, write \
+                     {yesterday}, and for UTC, write {text}Z",
                     now.time()
                 ));
             }
@@ -148,7 +149,7 @@ fn parse_partial_time(
     time.map_err(|_| {
         let earlier = zone.to_ambiguous_timestamp(local).earlier().unwrap_or(now);
         let example = earlier.display_with_offset(zone.to_offset(earlier));
-        format!("the clocks skip or repeat {local}; add the zone, as in {example}")
+        format!("the local time {local} is skipped or repeated by a clock change; add the time zone, as in {example}")
     })
 }
 
@@ -169,7 +170,7 @@ fn query_revision_at(store: &Store, time: UnixTime) -> Result<(Revision, Revisio
         }
         Ok(_) => Err(StoreError::UnexpectedReply.into()),
         Err(error @ StoreError::Refused(ExecutionError::TimeTooOld(oldest))) if oldest.is_known() => {
-            let hint = "To reach older states, use --archive with get, export, history or revert";
+            let hint = "To read older states from a backup, use --archive with get, export, history or revert";
             Err(CommandError::new(Exit::NotDone, format!("{error}\n{hint}")))
         }
         Err(error) => Err(error.into()),
@@ -179,7 +180,7 @@ fn query_revision_at(store: &Store, time: UnixTime) -> Result<(Revision, Revisio
 /// How many milliseconds the cluster's time is ahead of this machine's clock; zero if the two agree.
 pub fn cluster_clock_offset_ms(global: &Global) -> Result<i64, CommandError> {
     let Some(cluster_time) = members::wall_clock_time(&global.cluster())? else {
-        print_notice("warning: no member tells its time, so ages rely on this machine's clock");
+        print_notice("warning: no member reported its time, so ages are measured with this machine's clock");
         return Ok(0);
     };
     let local_time = UnixTime::from_nanos(unix_ns());

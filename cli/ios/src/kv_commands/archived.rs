@@ -106,7 +106,7 @@ fn print_history(global: &Global, archive: &Archive, arguments: &History) -> Res
         search.until = archive.resolve(catalog, until)?;
         search.print_timeline()?;
         if search.printer.is_full() {
-            print_notice("older changes may follow; raise --limit to see them");
+            print_notice("there may be older changes; raise --limit to see them");
             break;
         }
     }

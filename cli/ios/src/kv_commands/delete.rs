@@ -71,10 +71,11 @@ pub fn run(store: &Store, global: &Global, prefix: &[u8]) -> Result<Exit, Comman
             store.select(Keys::One(prefix)).at(revisions[0]).keys()
     {
         revisions.retain(|revision| *revision >= oldest);
-        let rest = undo_command(prefix, &revisions).map(|command| format!("; to take back the others: {command}"));
+        let rest =
+            undo_command(prefix, &revisions).map(|command| format!("; to undo the remaining deletions: {command}"));
         print_notice(format_args!("the deletions before revision {oldest} are compacted{}", rest.unwrap_or_default()));
     } else {
-        print_notice(format_args!("to take this back: {command}"));
+        print_notice(format_args!("to undo this deletion: {command}"));
     }
     Ok(Exit::Ok)
 }

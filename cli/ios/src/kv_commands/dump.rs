@@ -85,7 +85,9 @@ pub fn export_with_cluster_id(
     }
     print_bytes(export::last_line(exported).as_bytes())?;
     if omitted > 0 {
-        print_notice(format_args!("{omitted} keys are left out, because their leases have ended since that revision"));
+        print_notice(format_args!(
+            "{omitted} keys are left out, because their leases have expired or were revoked after that revision"
+        ));
     }
     Ok(Exit::Ok)
 }
@@ -207,7 +209,7 @@ impl<'f> ExportReader<'f> {
             decode_bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|reason| reader.error_at_line(&reason))?;
         if !prefix.starts_with(scope) {
             let reason =
-                format!("the export has the prefix \"{}\", which reaches beyond --prefix", prefix.escape_ascii());
+                format!("the export has the prefix \"{}\", which covers keys outside --prefix", prefix.escape_ascii());
             return Err(reader.error_at_line(&reason));
         }
         let revision = Revision(fields.revision.ok_or_else(|| reader.error_at_line("there is no revision"))?);
@@ -272,7 +274,7 @@ impl<'f> ExportReader<'f> {
         self.read_line()?.ok_or_else(|| {
             CommandError::new(
                 Exit::NotDone,
-                format!("{}: the file ends after line {}, and is cut off", self.name, self.line_number),
+                format!("{}: the file is truncated; it ends after line {}", self.name, self.line_number),
             )
         })
     }
@@ -325,7 +327,7 @@ fn open_seekable(path: &Path) -> Result<File, CommandError> {
 pub fn import_scope(prefix: Option<&OsStr>, replace: bool, all: bool) -> Result<&[u8], CommandError> {
     let message = match prefix {
         Some(prefix) if prefix.is_empty() => "an empty prefix matches every key; leave it out",
-        None if replace && !all => "say which keys --replace may delete: add --prefix PREFIX, or --all",
+        None if replace && !all => "specify which keys --replace may delete: add --prefix PREFIX, or --all",
         _ => return Ok(prefix.unwrap_or_default().as_encoded_bytes()),
     };
     Err(CommandError::new(Exit::Usage, message))
@@ -348,7 +350,8 @@ fn raise_revision(store: &Store, revision: Revision, scope: &[u8]) -> Result<Rev
         }
     }
     print_notice(format_args!(
-        "the revision is not raised to the export's {revision}: that needs root, and no --prefix"
+        "the store's revision was not raised to the export's revision {revision}, because that requires the role \
+         root and an import without --prefix"
     ));
     Ok(current)
 }
@@ -416,19 +419,19 @@ pub fn import(
     import.run(&mut reader, replace).map_err(|error| {
         let Import { written_keys: written, .. } = import;
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
-        let hint = "nothing is lost if you import the file again";
+        let hint = "it is safe to import the file again, which writes the remaining keys";
         let message = format!("{written} of {total} keys were written before an error: {error}; {hint}");
         CommandError { exit, message, ..error }
     })?;
     let Import { written_keys: written, deleted_keys: deleted, skipped_leased_keys: leased, revision, .. } = import;
     super::show_final_revision(global, revision);
     if import.has_lost_results {
-        print_notice("an answer was lost, so more keys may have been written than are counted here");
+        print_notice("a response was lost, so more keys may have been written than are counted here");
     }
     if leased > 0 {
         print_notice(format_args!(
-            "{leased} keys are left alone, even if they are missing now, because their leases are alive. Only their \
-             holders write them: see `ios lease ls`"
+            "{leased} keys were skipped, even if they are missing now, because their leases still exist. Only the \
+             holders of these leases should write them; see `ios lease ls`"
         ));
     }
     match global.output.unwrap_or(Format::Simple) {

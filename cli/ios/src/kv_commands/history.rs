@@ -168,10 +168,12 @@ impl<'a> Printer<'a> {
     pub fn finish(&mut self) -> Result<(), CommandError> {
         self.print(self.pending_entries.len())?;
         if std::mem::take(&mut self.has_summary) {
-            print_notice("-o wide lists each key, and `ios undo REVISION` takes back a whole operation");
+            print_notice("-o wide lists each key, and `ios undo REVISION` undoes a whole operation");
             let History { from, to, prefix, key, .. } = self.arguments;
             if from.is_some() || to.is_some() || key.is_some() || prefix.of(None)?.is_some() {
-                print_notice("a row counts only the changes that you selected, so its operation may have more");
+                print_notice(
+                    "each row counts only the changes that you selected; the operation may have changed more keys",
+                );
             }
         }
         Ok(())
@@ -223,7 +225,7 @@ pub fn run(store: &Store, global: &Global, arguments: &History) -> Result<Exit, 
     for page in store.changes(query) {
         let page = page.map_err(CommandError::from).map_err(|mut error| {
             if query.keys == Keys::ALL && error.is_denial() {
-                error.message += "; if you may read only some keys, add --prefix PREFIX";
+                error.message += "; if you have permission to read only some keys, add --prefix PREFIX";
             }
             error
         })?;
@@ -245,7 +247,7 @@ pub fn run(store: &Store, global: &Global, arguments: &History) -> Result<Exit, 
         });
     }
     if is_limited {
-        print_notice("older changes may follow; raise --limit to see them");
+        print_notice("there may be older changes; raise --limit to see them");
     } else if query.first < oldest {
         print_notice(format_args!("the history before revision {oldest} is compacted"));
     }

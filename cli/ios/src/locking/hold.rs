@@ -95,7 +95,7 @@ pub fn run(
     if command_exit.was_interrupted {
         let code = command_exit.code;
         print_notice(format_args!(
-            "ios: the lock could not be kept, so the command was interrupted; it ended with exit code {code}"
+            "ios: the lock could not be kept, so the command was interrupted; it exited with exit code {code}"
         ));
         return Ok(EXIT_LOCK_LOST);
     }
@@ -204,7 +204,7 @@ impl LockHolder<'_> {
     /// predecessor's key is read again.
     fn not_obtained_error(&self) -> CommandError {
         let Some(predecessor) = &self.predecessor else {
-            let reason = self.last_error.as_deref().unwrap_or("no member answered in time");
+            let reason = self.last_error.as_deref().unwrap_or("no member responded in time");
             return CommandError::new(Exit::Unreachable, format!("not obtained: {reason}"));
         };
         match self.store.get(predecessor) {
@@ -250,14 +250,18 @@ impl LockHolder<'_> {
                 LockEvent::Command(CommandEvent::Notice(text)) => print_notice(text),
                 LockEvent::Command(CommandEvent::Survivors(names)) => {
                     if !is_lost {
-                        print_notice(format_args!("keeping the lock, because this still runs after SIGKILL: {names}"));
+                        print_notice(format_args!(
+                            "keeping the lock, because these processes are still running after SIGKILL: {names}"
+                        ));
                     }
                     survivors = Some(names);
                 }
                 LockEvent::Command(CommandEvent::Ended(command_exit)) => return Ok(command_exit),
             }
             if let Some(names) = survivors.as_ref().filter(|_| is_lost) {
-                let message = format!("another client may hold the lock, but this still runs after SIGKILL: {names}");
+                let message = format!(
+                    "another client may hold the lock, but these processes are still running after SIGKILL: {names}"
+                );
                 return Err(CommandError::new(Exit::StillRunning, message));
             }
         }

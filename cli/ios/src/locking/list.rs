@@ -24,7 +24,7 @@ pub fn run(global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
         while let Some(request) = listing.request() {
             let response = store.send(request).map_err(CommandError::from).map_err(|mut error| {
                 if prefix.is_empty() && error.is_denial() {
-                    error.message += "; if you may read only some keys, add --prefix PREFIX";
+                    error.message += "; if you have permission to read only some keys, add --prefix PREFIX";
                 }
                 error
             })?;

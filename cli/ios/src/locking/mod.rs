@@ -133,7 +133,7 @@ fn show_leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, Comman
     let mut clock = Clock::default();
     let first_response_deadline = clock.now() + global.timeout;
     let mut has_first_response = false;
-    let mut last_error = "no member answered in time".to_owned();
+    let mut last_error = "no member responded in time".to_owned();
     loop {
         let now = clock.now();
         let wake_at = if has_first_response { now + CLUSTER_CHECK_INTERVAL } else { first_response_deadline };

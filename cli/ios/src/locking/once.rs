@@ -53,8 +53,10 @@ impl Period {
                 Ok(())
             }
             Err(error) => {
-                let message =
-                    format!("the command has succeeded, but that is not recorded, so it may run again: {error}");
+                let message = format!(
+                    "the command has succeeded, but its success could not be recorded, so it may run again: \
+                         {error}"
+                );
                 Err(CommandError::new(Exit::Unknown, message))
             }
         }

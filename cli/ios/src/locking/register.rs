@@ -57,7 +57,9 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
         })
     });
     if let Some(Err(error)) = registration.lease.map(|lease| store.revoke(lease)) {
-        print_notice(format_args!("ios: the key may stay until its time to live is over: {error}"));
+        print_notice(format_args!(
+            "ios: the key could not be deleted, and may remain until its lease expires: {error}"
+        ));
     }
     result
 }
@@ -81,14 +83,17 @@ fn supervise(
             LockEvent::Signal(signal) => command.signal(signal),
             LockEvent::Command(CommandEvent::Notice(text)) => print_notice(text),
             LockEvent::Command(CommandEvent::Survivors(survivors)) => {
-                let message = format!("the command has ended, but this still runs after SIGKILL: {survivors}");
+                let message =
+                    format!("the command has exited, but these processes are still running after SIGKILL: {survivors}");
                 return Err(CommandError::new(Exit::StillRunning, message));
             }
             LockEvent::Command(CommandEvent::Ended(command_exit)) => {
                 return replaced_error.map_or(Ok(command_exit.code), Err);
             }
             LockEvent::ClusterReplaced(error) => {
-                print_notice("another cluster has replaced the one that held the registration; stopping the command");
+                print_notice(
+                    "the cluster that held the registration has been replaced by another cluster; stopping the command",
+                );
                 command.stop(GRACE_MAX);
                 replaced_error = Some(error);
             }
@@ -121,7 +126,7 @@ impl Registration<'_> {
                     check_same_cluster(store)?;
                     renew_at = renew_at.min(started + RETRY_DELAY);
                     if last_error_exit.replace(error.exit) != Some(error.exit) {
-                        print_notice(format_args!("ios: {error}. The command runs on; trying again"));
+                        print_notice(format_args!("ios: {error}. The command keeps running; trying again"));
                     }
                 }
             }

@@ -11,6 +11,7 @@ use iosdb_admin::{
     health::ClusterHealth,
     survival::ClusterSurvival,
 };
+use iosdb_config::shell_commands::with_runnable_commands;
 use serde_json::Value;
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
@@ -25,7 +26,9 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
         Format::Table | Format::Wide => {
             diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members)).try_for_each(print_line)?;
             let remarks = ClusterSurvival::of(&members).map(|survival| survival.notes()).unwrap_or_default();
-            remarks.iter().try_for_each(|remark| print_line(format_args!("note     {remark}; see `ios quorum`")))?;
+            for remark in remarks {
+                print_line(with_runnable_commands(&format!("note     {remark}; see `ios quorum`")))?;
+            }
             last_resorts_section(&diagnostics, &members).into_iter().try_for_each(print_line)?;
             print_line(summary(&diagnostics, &members, &test_commit_latency))?;
         }

@@ -35,7 +35,8 @@ pub fn run(global: &Global, wait: Option<Nanos>) -> Result<Exit, CommandError> {
 /// Requests `/readyz` from one member. This serves as a health check in container images that have no `curl`.
 pub fn probe_readiness(global: &Global, address: &str) -> Result<Exit, CommandError> {
     let (is_ready, text) = query_readiness(address, global.timeout).map_err(|error| {
-        let message = format!("{address} does not answer: {error}. --probe needs the address of `ios serve --metrics`");
+        let message =
+            format!("{address} does not respond: {error}. --probe needs the address of `ios serve --metrics`");
         CommandError::new(Exit::Unreachable, message)
     })?;
     match global.output {

@@ -22,7 +22,7 @@ fn report_relayed_members(global: &Global, members: &[PolledMember]) -> Result<(
             && endpoints(global)?.contains(endpoint)
         {
             print_notice(format_args!(
-                "{} was asked through {through}: {endpoint} does not answer from here",
+                "{} was queried through {through}, because {endpoint} cannot be reached from this machine",
                 member.name()
             ));
         }

@@ -85,15 +85,19 @@ fn add_unlisted_members(members: &mut Vec<MemberConfig>, membership: Membership)
 fn reservations_check(membership: Result<&Membership, &ClusterError>) -> Check {
     let verdict = membership.map(|membership| {
         let ids: Vec<_> = membership.reservations.keys().map(|id| id.0.to_string()).collect();
-        let explanation = format!("a reserved host may get all data; to cancel: ios member remove {}", ids.join(" "));
+        let explanation = format!(
+            "a reserved host can join and receive all data; to cancel the reservation: ios member remove {}",
+            ids.join(" ")
+        );
         Verdict::fail_if(!ids.is_empty(), explanation)
     });
     ("-", "no other host may join", verdict.unwrap_or_else(|error| Verdict::Unknown(error.to_string())))
 }
 
 fn authentication_check(global: &Global) -> Check {
-    let explanation = "every client may do everything; add root and your other users with `ios user add` (with the \
-        package, also those in ios.env and backup.env), then run `ios auth enable`";
+    let explanation = "authentication is off, so every client has full access; add root and your other users with \
+        `ios user add` (if you installed the package, also the users named in ios.env and backup.env), then run `ios \
+        auth enable`";
     let verdict =
         users::is_auth_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, explanation.to_owned()));
     ("-", "authentication is on", verdict.unwrap_or_else(|error| Verdict::Unknown(error.message)))

@@ -69,7 +69,7 @@ impl LoginOptions {
 /// Reads a new password. On a terminal, asks for it twice. Without a terminal, reads the first line of standard input.
 pub fn read_new_password(user: &str) -> Result<String, CommandError> {
     let password = validate_password(read_line(&format!("New password of {user}: "))?)?;
-    if io::stdin().is_terminal() && read_line("The same again: ")? != password {
+    if io::stdin().is_terminal() && read_line("Repeat the password: ")? != password {
         return Err(usage_error("the two passwords differ; nothing was changed"));
     }
     Ok(password)
@@ -77,7 +77,9 @@ pub fn read_new_password(user: &str) -> Result<String, CommandError> {
 
 fn validate_password(password: String) -> Result<String, CommandError> {
     let is_valid = (1..=PASSWORD_BYTES_MAX).contains(&password.len());
-    is_valid.then_some(password).ok_or_else(|| usage_error(&format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes")))
+    is_valid
+        .then_some(password)
+        .ok_or_else(|| usage_error(&format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes")))
 }
 
 fn usage_error(message: &str) -> CommandError {

@@ -129,7 +129,8 @@ impl Verdict {
         let entry = format!("the largest entry, \"{}\", has {total_bytes} bytes", key.escape_ascii());
         if *bytes > REQUEST_BYTES_MAX {
             let highest = format_size(REQUEST_BYTES_MAX as u64);
-            let message = format!("{entry}, but Ios holds at most {highest}\ndelete or split all entries above that");
+            let message =
+                format!("{entry}, but Ios allows at most {highest}\ndelete or split all entries that are larger");
             self.add(Severity::Error, "entry-size", message);
         } else if needed > limit {
             let message = format!(
@@ -142,7 +143,9 @@ impl Verdict {
 
     fn check_leases(&mut self, inventory: &Inventory) {
         let overfull = inventory.overfull_leases.iter().map(|lease| {
-            format!("the lease {lease:x} has more keys than a lease of Ios takes\nspread them over several leases")
+            format!(
+                "the lease {lease:x} has more keys than Ios allows for one lease\nspread the keys over several leases"
+            )
         });
         self.add_errors("lease-keys", overfull.collect());
         let longest = inventory.longest_ttl_seconds;
@@ -151,8 +154,8 @@ impl Verdict {
             self.add(Severity::Warning, "lease-ttl", message);
         }
         if inventory.leases > 0 {
-            let message = "a restore gives leases new ids, so their owners have to take new ones. `ios import --etcd` \
-                           keeps the ids";
+            let message = "a restore gives leases new ids, so clients have to create new leases. `ios import --etcd` \
+                keeps the ids";
             self.add(Severity::Note, "lease-ids", message);
         }
     }
@@ -160,8 +163,9 @@ impl Verdict {
     fn check_users(&mut self, inventory: &Inventory) {
         self.add_errors("users", inventory.access.problems());
         if inventory.access.is_enabled {
-            let message = "authentication stays on, and clients have to log in again. Only root may use the empty \
-                           lease of another user, and the list of leases needs read on all keys";
+            let message = "authentication stays on, and clients have to log in again. Unlike in etcd, a lease without \
+                keys can be used only by root and by the user who granted it, and listing leases needs read \
+                permission on all keys";
             self.add(Severity::Note, "authentication", message);
         }
     }
@@ -174,8 +178,8 @@ impl Verdict {
         }
         if learners > 0 {
             let message = format!(
-                "etcd has {learners} learners, but every member of --initial-cluster votes\n\
-                 leave the learners out, and add them again after the migration"
+                "etcd has {learners} learners, but in Ios every member in --initial-cluster is a voter\nleave the \
+                 learners out, and add them again after the migration"
             );
             self.add(Severity::Warning, "learners", message);
         }
@@ -202,15 +206,16 @@ impl Verdict {
         if let Some(warning) = iosdb_server::long_revisions_warning(inventory.revision.0) {
             self.add(Severity::Warning, "revision", warning);
         }
-        let message = "old revisions are not copied, so watchers have to read again. Ios also compacts by itself when \
-                       the history outgrows its memory or its quota";
+        let message = "old revisions are not copied, so watchers have to read the current state again. Ios also \
+            compacts automatically when the history outgrows its memory or its quota";
         self.add(Severity::Note, "history", message);
     }
 
     fn check_server(&mut self, server: &Server, file: &ClusterFile) {
         match server.has_v2_keys {
             Some(true) => {
-                let message = "etcd has keys of API v2, which Ios neither copies nor serves\nmove their programs to v3";
+                let message = "etcd has keys of API v2, which Ios neither copies nor serves\nmigrate the clients that \
+                    use these keys to API v3";
                 self.add(Severity::Error, "api-v2", message);
             }
             Some(false) => self.add(Severity::Warning, "api-v2", "etcd serves API v2, and Ios does not"),
@@ -248,8 +253,8 @@ impl Verdict {
             self.add(Severity::Note, "flags", ignored);
         }
         if !report.is_complete {
-            let message = "etcd does not show its ETCD_ variables. If it has any, set them here, and give its flags \
-                           after --";
+            let message = "a running etcd does not report its ETCD_ environment variables. If it uses any, set them \
+                for this command too, and give its flags after --";
             self.add(Severity::Note, "flags", message);
         }
     }

@@ -91,9 +91,9 @@ fn to_text(inventory: &Inventory, target: &Target, verdict: &Verdict) -> String 
     lines.push(String::new());
     let has_warnings = verdict.diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Warning);
     lines.push(match (verdict.can_take_over(), has_warnings) {
-        (true, false) => "Ios can take over".to_owned(),
-        (true, true) => "Ios can take over, but read the warnings first".to_owned(),
-        (false, _) => "Ios cannot take over until the errors are fixed".to_owned(),
+        (true, false) => "Ios can replace this etcd".to_owned(),
+        (true, true) => "Ios can replace this etcd, but read the warnings first".to_owned(),
+        (false, _) => "Ios cannot replace this etcd until the errors are fixed".to_owned(),
     });
     lines.join("\n") + "\n"
 }

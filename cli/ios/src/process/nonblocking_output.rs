@@ -106,7 +106,10 @@ impl Stream {
             drop(state);
             write(&pending);
             if dropped > 0 {
-                tracing::warn!(dropped, "lines of this log are missing here: they were not read in time");
+                tracing::warn!(
+                    dropped,
+                    "some log lines were dropped here, because the program that reads this log did not keep up"
+                );
             }
             state = self.lock();
             state.is_writing = false;

@@ -13,6 +13,7 @@ use crate::{
     exit::{CommandError, Exit},
     process::nonblocking_output,
 };
+use iosdb_config::shell_commands::with_runnable_commands;
 use std::{
     borrow::Cow,
     fmt::Display,
@@ -108,7 +109,7 @@ pub fn print_line(text: impl Display) -> Result<(), CommandError> {
 /// Prints a human-readable line on stderr. Ignores errors: there is no other place to report them.
 pub fn print_notice(text: impl Display) {
     let line = format!("{text}\n");
-    let line = escaped(line.as_bytes(), &['\n', '\t']).into_bytes();
+    let line = escaped(with_runnable_commands(&line).as_bytes(), &['\n', '\t']).into_bytes();
     match nonblocking_output::stderr() {
         Some(stderr) => stderr.push(&line),
         None => drop(io::stderr().lock().write_all(&line)),

@@ -285,7 +285,8 @@ impl Session<'_> {
                 let hash = if *no_password { None } else { Some(hash_new_password(global, name)?) };
                 let output = self.send_change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
                 self.grant_initial_roles(name, own_role, role).map(|()| output).map_err(|mut error| {
-                    error.message += &format!("\nThe user was added, but lacks rights: see `ios user show {name}`");
+                    error.message +=
+                        &format!("\nThe user was added, but did not get all permissions: see `ios user show {name}`");
                     error
                 })
             }
@@ -321,16 +322,19 @@ impl Session<'_> {
         let output = self.send_change(AuthRequest::DeleteUser { name })?;
         if tls().is_some() {
             print_notice(format_args!(
-                "a certificate of {name} would serve a new user of that name; see `ios tls revoke --help`"
+                "existing certificates of {name} would be valid for a new user with the same name; see `ios tls \
+                 revoke --help`"
             ));
         }
         match self.count_leases(name) {
             Ok(0) => {}
             Ok(count) => print_notice(format_args!(
-                "the leases of {name} ({count}) keep their keys and locks until they end; \
-                 see `ios lock ls` and `ios lease revoke --help`"
+                "the leases of {name} ({count}) keep their keys and locks until they expire; see `ios lock ls` and \
+                 `ios lease revoke --help`"
             )),
-            Err(error) => print_notice(format_args!("{name} may have left leases, which cannot be listed: {error}")),
+            Err(error) => {
+                print_notice(format_args!("{name} may still have leases, but they cannot be listed: {error}"))
+            }
         }
         Ok(output)
     }
@@ -368,8 +372,8 @@ impl Session<'_> {
         for user in &users {
             if self.query_names(AuthRequest::ShowUser { name: user })?.contains(name) {
                 let message = format!(
-                    "not done: --prefix would change the role {name}, which {user} has. Share it with --role {name} \
-                     instead, or run `ios role delete {name}` first"
+                    "not done: --prefix would change the role {name}, which {user} has. To share that role, use \
+                     --role {name} instead. To replace it, run `ios role delete {name}` first"
                 );
                 return Err(CommandError::new(Exit::NotDone, message));
             }
@@ -530,7 +534,7 @@ fn hash_new_password(global: &Global, user: &str) -> Result<String, CommandError
 }
 
 fn unexpected_reply_error() -> CommandError {
-    CommandError::new(Exit::Error, "the answer does not match the request")
+    CommandError::new(Exit::Error, "the response does not match the request")
 }
 
 /// A permission in the syntax of `ios role grant`, and as JSON.

@@ -30,7 +30,12 @@ use iosdb_store_server::{
     etcd::{self, Flags, InitialCluster, Peer, Ports},
 };
 use signal_hook::consts::SIGINT;
-use std::{env, ffi::OsString, io, path::Path};
+use std::{
+    env,
+    ffi::{OsStr, OsString},
+    io,
+    path::Path,
+};
 
 const REPLACEMENT_HINT: &str = "\nIf the other members work, replace this one: run `etcdctl member remove` and \
     `etcdctl member add`, move the data directory away, and start with --initial-cluster-state=existing.\n\
@@ -38,9 +43,19 @@ const REPLACEMENT_HINT: &str = "\nIf the other members work, replace this one: r
     newest data once with --force-new-cluster";
 
 /// The flags, if this process was started as `etcd` or `ios etcd`.
-pub fn etcd_flags_if_invoked() -> Option<Vec<OsString>> {
-    let mut arguments = env::args_os();
-    (Path::new(&arguments.next()?).ends_with("etcd") || arguments.next()? == "etcd").then(|| arguments.collect())
+///
+/// Under the name `etcd`, a first argument that is a command of `ios` runs that command, as in `etcd doctor`. So an
+/// installation that only replaces etcd's binary has all tools. etcd itself has no command with such a name.
+pub fn etcd_flags_if_invoked(is_command: impl Fn(&OsStr) -> bool) -> Option<Vec<OsString>> {
+    let mut arguments = env::args_os().peekable();
+    let is_named_etcd = Path::new(&arguments.next()?).ends_with("etcd");
+    if arguments.next_if(|first| *first == "etcd").is_some() {
+        return Some(arguments.collect());
+    }
+    let has_command = arguments
+        .peek()
+        .is_some_and(|first| is_named_etcd && !first.as_encoded_bytes().starts_with(b"-") && is_command(first));
+    (is_named_etcd && !has_command).then(|| arguments.collect())
 }
 
 fn into_text(argument: OsString) -> Result<String, CommandError> {
@@ -195,14 +210,17 @@ impl ServerBinary for EtcdBinary<'_> {
         Ok(match Joiner::Address(own.clone()).find_join_target(&memberships) {
             Ok((id, membership)) => Ok((id, membership.clone())),
             Err(blocker @ JoinBlocker::AlreadyMember(id)) => Err(format!(
-                "{blocker}. Start this member with its old data directory. Only if that is lost, run \
+                "{blocker}. Start this member with its old data directory. Only if that directory is lost, run \
                  `etcdctl member remove {:x}`, and then `{add_command}`",
                 iosdb_server::member_id(id)
             )),
-            Err(blocker @ JoinBlocker::NotReserved) => Err(format!("{blocker}. Announce it first: {add_command}")),
-            Err(blocker) => {
-                Err(format!("{blocker}: {}. A new member must be announced: {add_command}", failures.join("; ")))
+            Err(blocker @ JoinBlocker::NotReserved) => {
+                Err(format!("{blocker}. Add this member to the cluster first: {add_command}"))
             }
+            Err(blocker) => Err(format!(
+                "{blocker}: {}. A new member must first be added to the cluster: {add_command}",
+                failures.join("; ")
+            )),
         })
     }
 
@@ -271,7 +289,10 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
     let reserved = serve::reservations(file)?;
     let quota = reserved.store.quota_bytes;
     if flags.text("quota-backend-bytes").parse().is_ok_and(|wanted: u64| wanted > quota) {
-        tracing::warn!(quota, "memory and disk allow only a quota below --quota-backend-bytes");
+        tracing::warn!(
+            quota,
+            "the quota is lower than --quota-backend-bytes, because there is not enough memory or disk space"
+        );
     }
     flags.unmet_flag_warnings(file).iter().for_each(|line| tracing::warn!("{line}"));
     if file.history_time == Nanos::ZERO {

@@ -86,9 +86,9 @@ impl BootstrapSource {
             let copy = copy.unwrap_or_default();
             return Err(usage_error(format!(
                 "{data} holds the data of etcd. To convert it: {copy}ios restore \
-                 {data}/{ETCD_MEMBER_DIRECTORY}/{DATABASE} --data {data} --for-etcd\nWith several members, give each \
-                 the same file of `etcdctl snapshot save` instead\n\
-                 To see first whether the data fits: ios preflight {data}"
+                 {data}/{ETCD_MEMBER_DIRECTORY}/{DATABASE} --data {data} --for-etcd\nIf the cluster has several \
+                 members, restore the same file from `etcdctl snapshot save` on each member instead\nTo see first \
+                 whether the data fits: ios preflight {data}"
             )));
         };
         // As in etcd, the members are those of the restore. A single one often has etcdutl's default name and URL.
@@ -123,7 +123,8 @@ impl BootstrapSource {
         let file = file.display();
         let keys = state.service().len();
         let revision = head.revision.0;
-        tracing::info!(%file, keys, revision, "restoring: a new cluster begins when all members have started");
+        tracing::info!(%file, keys, revision,
+            "restoring: the new cluster starts when all its members have been started");
         Ok(state)
     }
 }

@@ -7,6 +7,7 @@ use crate::{
         nonblocking_output::{self, Stream},
     },
 };
+use iosdb_config::shell_commands::with_runnable_commands;
 use iosdb_net::clock::unix_ns;
 use iosdb_server::GuardedPath;
 use iosdb_store_server::etcd::{LogSettings, Rotation};
@@ -61,7 +62,11 @@ struct Streams(&'static [&'static Stream]);
 
 impl Write for Streams {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
-        self.0.iter().for_each(|stream| stream.push(lines));
+        // The audit log records what clients have sent, so its lines are never rewritten.
+        let is_audit = |text: &&str| text.contains(r#""caller":"audit""#) || text.contains(" audit: ");
+        let rewritten = str::from_utf8(lines).ok().filter(|text| !is_audit(text)).map(with_runnable_commands);
+        let output = rewritten.as_ref().map_or(lines, |text| text.as_bytes());
+        self.0.iter().for_each(|stream| stream.push(output));
         Ok(lines.len())
     }
 

@@ -38,7 +38,7 @@ pub fn prepare_with_faults<T>(
     let to_error = |error: DirectoryError| CommandError::server(error.into());
     let plan = Plan::parse(&text, random_seed()?).map_err(reject)?;
     let is_new = Directory::is_blank(data).map_err(to_error)?;
-    require(!is_new || bootstraps_test_cluster, "this start is not the bootstrap of a single member")?;
+    require(!is_new || bootstraps_test_cluster, "this member is not starting a new single-member cluster")?;
     require(is_new || Directory::is_for_tests(data), &unmarked)?;
     let prepared = prepare()?;
     if is_new {

@@ -128,9 +128,9 @@ impl DataDirectory {
         let initial_members = self.identity.bootstrapped.as_ref().map(|(_, disks)| disks.len());
         let members = self.identity.entered.as_ref().map(|epoch| epoch.spec.members.len()).or(initial_members);
         if self.is_sealed || members == Some(1) {
-            "no peer can repair that: save what is intact with `ios recover`, or restore a backup"
+            "no other member can repair this: save the intact data with `ios recover`, or restore a backup"
         } else {
-            "the member repairs that from its peers"
+            "the member repairs this from the other members"
         }
     }
 

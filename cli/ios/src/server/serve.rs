@@ -11,6 +11,7 @@ use crate::{
 use iosdb_admin::{
     Cluster,
     access::TLS_HINT,
+    dev::with_dev_commands,
     doctor, new_disk, package,
     serve_command::{ServeCommand, systemctl},
 };
@@ -44,8 +45,8 @@ use std::{
 /// is shorter than that.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-const NO_DATA_HINT: &str = ". If this member has served before, check the path and whether the disk is mounted: a \
-    cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts with --init";
+const NO_DATA_HINT: &str = ". If this member has run before, check the path, and whether the disk is mounted: a \
+    cluster rejects a member that returns with an empty directory. Use --init only for a member of a new cluster";
 
 pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
     let file = read_cluster_file(global)?;
@@ -77,7 +78,7 @@ pub fn occupied_hint(error: &ServerError, global: &Global, data: &Path) -> Optio
         let stop = package::STOP;
         let empty = move_aside_command(package::DATA);
         format!(
-            "\nOnly to give up that cluster, stop all its members. Then move the data aside:\n  \
+            "\nIf you really want to give up that cluster, stop all its members. Then move the data aside:\n  \
              {stop}\n  {empty}\n  {}",
             own_command()
         )
@@ -91,7 +92,7 @@ pub fn report_owner(data: &Path) {
         print_notice(format_args!("the new files in {path} belong to {owner}, like their parent directory"));
     } else if let Some(owner) = Owner::to_preserve_as_root(data) {
         print_notice(format_args!(
-            "warning: root cannot hand the files in {path} over to {owner}, who needs `chown -R`"
+            "warning: the owner of the files in {path} could not be changed to {owner}; change it with `chown -R`"
         ));
     }
 }
@@ -144,21 +145,28 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     file.options.replace_after =
         if serve.replace { Some(Nanos::ZERO) } else { (file.replace == Replace::Auto).then_some(file.replace_after) };
     warn_if_readable_by_all(&data);
-    file.options.startup_options = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
+    let mut startup_options = command.describe(file.options.addresses[&id].client.as_ref());
+    if let Some(socket) = &serve.dev_socket {
+        startup_options = startup_options.and_then(|options| with_dev_commands(options, id, socket));
+    }
+    file.options.startup_options = startup_options.map(Box::new);
     measure_disk(&mut file, &data).map_err(|error| start_error(ServerError::Directory(error), &file, &command))?;
     let reserved = reservations(&file)?;
     let protocols = Protocols { faults, ..Protocols::of(&file, &reserved) };
     let mut config = protocols.added_to(file.server_config(&reserved, id, data.clone()));
     config.detours.extend(serve.detour.iter().copied());
     if serve.root_on_loopback {
-        tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
+        tracing::warn!(
+            "--root-on-loopback: every process on this machine can act as the user root; restart the member without \
+             this option as soon as possible"
+        );
         config.clients.root_on_loopback = true;
         // This member forwards requests to the leader. It must not redirect the client there, because only this member
         // treats the client as root.
         config.options.participant = iosdb_core::Participant::Forward;
     }
     let server = start(config, &reserved, &stopper, |error| start_error(error, &file, &command))?;
-    systemd::notify_ready(&format!("{id} has read its data and listens"));
+    systemd::notify_ready(&format!("{id} has loaded its data and is listening"));
     if Directory::is_joining(&data) {
         log_how_to_become_a_voter(id, file.options.replace_after);
     }
@@ -167,10 +175,11 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
 }
 
 fn log_how_to_become_a_voter(NodeId(id): NodeId, replace_after: Option<Nanos>) {
-    let wait = replace_after.map(|wait| format!(", or once the old disk has been silent for {wait}"));
+    let wait = replace_after.map(|wait| format!(", or wait until the old disk has been unreachable for {wait}"));
     tracing::info!(
-        "this disk waits to become a voter: by `ios member add {id}` or `ios member replace {id}`{}. With TLS, a new \
-         host first needs `ios member reserve`, or for the id of a member `ios member move`",
+        "this member cannot vote yet. To give it a vote, run `ios member add {id}` (new member) or `ios member \
+         replace {id}` (lost disk){}. With TLS, a new host must first be registered with `ios member reserve` (new \
+         member) or `ios member move` (existing member)",
         wait.unwrap_or_default()
     );
 }
@@ -211,8 +220,10 @@ fn check_replace_options(
     if let Some(clients) = file.tls.for_clients(command.id).filter(|clients| clients.mode == TlsMode::Require)
         && (global.tls.cacert.is_none() || clients.ca.is_some() && global.tls.cert.is_none())
     {
-        let message =
-            format!("with replace = \"auto\", a member that has lost its disk asks the others as a client: {TLS_HINT}");
+        let message = format!(
+            "with replace = \"auto\", a member that has lost its disk contacts the other members as a client: \
+                 {TLS_HINT}"
+        );
         return Err(CommandError::new(Exit::Usage, message));
     }
     if !serve.init {
@@ -249,8 +260,8 @@ impl ServerBinary for ServeBinary<'_> {
     fn find_join_target(&mut self) -> Result<JoinTarget, CommandError> {
         let hint = || {
             format!(
-                ". If the disks of a quorum are lost, `ios doctor` prints what to do. Only to bootstrap a new cluster, \
-             run: {}",
+                ". If a quorum of the members has lost its disks, `ios doctor` prints what to do. Only to bootstrap \
+                 a new cluster, run: {}",
                 self.command.init_text()
             )
         };
@@ -309,7 +320,7 @@ fn exit_code_of(end: ExitReason, file: &ClusterFile, command: &ServeCommand<'_>)
         ExitReason::Fenced(fault @ Fault::Removed { .. }) => {
             tracing::info!("{fault}");
             if let Some(disable) = systemctl("disable") {
-                tracing::info!("so that a reboot does not start it again, run: {disable}");
+                tracing::info!("to keep this member from starting again after a reboot, run: {disable}");
             }
             Ok(Exit::Ok)
         }
@@ -463,7 +474,11 @@ pub(super) fn measure_disk(file: &mut ClusterFile, data: &Path) -> Result<(), Di
     if space < disk.max(DISK_MIN) {
         tracing::warn!(space, "the data directory has less space than `disk` or 64 MiB, so this member may fill it");
     } else if quota < file.max_state_bytes {
-        tracing::warn!(disk, quota, "the quota is below `max_state_bytes`, which needs five times its size on disk");
+        tracing::warn!(
+            disk,
+            quota,
+            "the quota is below `max_state_bytes`, because the disk must have room for five times the quota"
+        );
     } else if quota < quota_with(None) {
         tracing::info!(disk, quota, "the disk space limits the quota");
     }

@@ -33,7 +33,7 @@ const BETTER_MEMBER_TIMEOUT: Nanos = Nanos::millis(300);
 const PROBES_MAX: usize = 300;
 /// The headers of the browser's request that are passed on to the member.
 const FORWARDED_HEADERS: [&str; 3] = ["ios-read", "user-agent", "x-user-agent"];
-const NO_MEMBER: &str = "no member can be used; ";
+const NO_MEMBER: &str = "no member is usable; ";
 
 pub struct Members {
     cluster: ClusterId,
@@ -144,7 +144,7 @@ impl Members {
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) && is_alive() => {}
                 _ if has_begun => return Ok(()),
                 // Always send a response, because a browser may repeat a request whose connection closes without one.
-                _ => return respond_with_text(browser, 502, &format!("{address} has stopped answering")),
+                _ => return respond_with_text(browser, 502, &format!("{address} has stopped responding")),
             }
         }
     }

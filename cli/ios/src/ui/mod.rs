@@ -67,7 +67,7 @@ pub fn run(global: &Global, options: &Ui, credentials: Option<Credentials>) -> R
     let listener = TcpListener::bind(address).map_err(to_error)?;
     let address = listener.local_addr().map_err(to_error)?;
     let mut link = LoginLink::new(address).map_err(to_error)?;
-    output::print_notice("The console runs with your rights until Ctrl-C. This link works once:");
+    output::print_notice("The console runs with your permissions until you press Ctrl-C. This link works once:");
     output::print_line(&link.url)?;
     if !options.no_open
         && let Err(error) = link.open_in_browser()
@@ -134,7 +134,7 @@ impl Console {
     fn serve(&self, socket: &TcpStream, unauthenticated: Arc<TcpStream>) -> io::Result<()> {
         let mut reader = BufReader::new(socket);
         let Some(request) = Request::read(&mut reader) else {
-            return respond_with_text(socket, 400, "this is no valid request");
+            return respond_with_text(socket, 400, "the request is not valid");
         };
         let path = request.target.split('?').next().unwrap_or_default();
         if request.is_cross_origin() {

@@ -98,7 +98,7 @@ fn id_is_required_if_the_configuration_lists_several_members() {
         assert!(!fs::exists(&data).unwrap());
     }
     let (code, text) = exit_code_and_output(cluster.command(&["init", "--id", "0"]).arg("--data").arg(&data));
-    assert!(code == 0 && text.contains("this machine has the address of n1, not that of n0"), "{text}");
+    assert!(code == 0 && text.contains("this machine has the address of n1, not the address of n0"), "{text}");
 }
 
 #[test]
@@ -110,12 +110,12 @@ fn move_to_an_unusable_address_is_rejected() {
     let before = cluster.ios(&["cluster", "show"]);
     for (flag, address, cause) in [
         ("--peer", "nowhere.invalid:7100".to_owned(), "cannot be resolved"),
-        ("--peer", "0.0.0.0:7100".to_owned(), "nobody can connect"),
+        ("--peer", "0.0.0.0:7100".to_owned(), "cannot connect to that address"),
         ("--peer", cluster.client_address(1).to_string(), "its `client` address too"),
-        ("--peer", cluster.http_address(1).to_string(), "n1 serves clients there"),
+        ("--peer", cluster.http_address(1).to_string(), "n1 serves clients at that address"),
         ("--client", other_cluster.peer_address(0).to_string(), "the `peer` port"),
         ("--client", other_cluster.client_address(0).to_string(), "another cluster"),
-        ("--etcd", cluster.client_address(0).to_string(), "n0 serves clients there"),
+        ("--etcd", cluster.client_address(0).to_string(), "n0 serves clients at that address"),
     ] {
         assert_command_rejected(&mut cluster.command(&["member", "move", "1", flag, &address]), 4, &[cause, "--force"]);
     }

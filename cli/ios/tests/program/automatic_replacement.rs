@@ -43,7 +43,7 @@ fn a_disk_that_comes_back_within_ten_minutes_keeps_its_vote() {
     cluster.kill(absent_member);
     fs::rename(cluster.data(absent_member), &unmounted).unwrap();
     cluster.start_member(absent_member);
-    cluster.await_log(absent_member, "the old disk has been silent for 600s");
+    cluster.await_log(absent_member, "the old disk has been unreachable for 600s");
     assert_eq!(get(cluster.http_address(absent_member), "/readyz").0, 503);
     cluster.kill(absent_member);
     fs::remove_dir_all(cluster.data(absent_member)).unwrap();
@@ -60,7 +60,7 @@ fn restarted_replacement_waits_for_a_quorum() {
     let (lost, leader) = lose_follower_disk(&mut cluster);
     let third = 3 - lost - leader;
     cluster.start_member(lost);
-    cluster.await_log(lost, "the old disk has been silent");
+    cluster.await_log(lost, "the old disk has been unreachable");
     cluster.kill(lost);
     cluster.kill(third);
     cluster.start_member_with_setup(lost, REPLACE_AFTER_2S);

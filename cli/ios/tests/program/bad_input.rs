@@ -121,7 +121,7 @@ fn a_data_directory_that_is_missing_blank_or_foreign_is_rejected() {
     let serve = |data: &str, expected_texts: &[&str]| {
         assert_rejected(&["serve", "--config", &config, "--data", data], 2, expected_texts)
     };
-    let hint = "returns with an empty directory. Only a member of a new cluster starts with --init: ";
+    let hint = "returns with an empty directory. Use --init only for a member of a new cluster: ";
     serve(&data("missing"), &["does not exist", hint, "--init"]);
     fs::create_dir(data("blank")).unwrap();
     serve(&data("blank"), &["is empty", hint]);

@@ -253,5 +253,9 @@ fn impossible_measurements_are_rejected() {
     fails_with(&["run", "--seconds", "1", "--requests", "1"], 2, "cannot be used with");
     fails_with(&["run", "--rate", "5", "--interval", "5"], 2, "cannot be used with");
     fails_with(&["sweep", "--clients-min", "5", "--clients-max", "4"], 2, "--clients-min 5 is above --clients-max 4");
-    fails_with(&["run", "--endpoints", "127.0.0.1:1", "--timeout", "300ms"], 6, "not done: no member answered in time");
+    fails_with(
+        &["run", "--endpoints", "127.0.0.1:1", "--timeout", "300ms"],
+        6,
+        "not done: no member responded in time",
+    );
 }

@@ -62,7 +62,7 @@ fn lock_is_released_only_after_all_descendants_have_exited() {
         |cluster: &mut Cluster, _: &RunningCommand| fs::write(cluster.root.path().join("end"), "").unwrap();
     let (_cluster, mut holder) = assert_no_job_survives(finish_command);
     assert_eq!(holder.exit_code(), Some(0));
-    assert!(holder.stderr().contains("ending what it has left running"));
+    assert!(holder.stderr().contains("terminating the processes that it left running"));
 }
 
 #[test]
@@ -134,7 +134,9 @@ fn holder_keeps_the_lock_and_reports_a_process_that_it_cannot_kill() {
     let mut holder =
         RunningCommand::spawn(lock.env("LD_PRELOAD", cluster.root.path().join("refuse.so")).stdout(Stdio::null()));
     let job = wait_for_pids(&cluster, 1)[0];
-    holder.wait_for_notice(&format!("keeping the lock, because this still runs after SIGKILL: sleep (pid {job})"));
+    holder.wait_for_notice(&format!(
+        "keeping the lock, because these processes are still running after SIGKILL: sleep (pid {job})"
+    ));
     assert_eq!(exit_code_and_stderr(&cluster, &["lock", "job", "--try", "--", "true"]).0, 9);
     cluster.ios(&["delete", "--prefix", "job/"]);
     assert_eq!(holder.exit_code(), Some(13));

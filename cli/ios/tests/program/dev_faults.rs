@@ -349,7 +349,7 @@ fn faults_variable_is_rejected_on_real_data_and_for_several_members() {
     let three_members = Cluster::prepare(3, "");
     fs::remove_dir_all(three_members.data(0)).unwrap();
     for (cluster, reason) in
-        [(&cluster, "may hold real data"), (&three_members, "not the bootstrap of a single member")]
+        [(&cluster, "may hold real data"), (&three_members, "not starting a new single-member cluster")]
     {
         let mut serve = cluster.command(&["serve", "--init", "--id", "0"]);
         serve.arg("--data");

@@ -95,7 +95,7 @@ fn an_interrupted_import_can_be_restarted() {
         });
         let output = import.interrupt();
         should_stop.store(true, Ordering::Relaxed);
-        assert!(output.code == Some(4) && output.notices.contains("programs still write to etcd"), "{output:?}");
+        assert!(output.code == Some(4) && output.notices.contains("clients are still writing to etcd"), "{output:?}");
     });
     let mut import = Import::start(&target_cluster, &source, &["--replace", "--json"]);
     import.expect("3 keys are copied");

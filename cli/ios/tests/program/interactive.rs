@@ -535,7 +535,7 @@ fn an_unreachable_cluster_and_a_lost_quorum_have_different_exit_codes() {
     cluster.kill(2);
     let (code, stderr) = put(&cluster);
     assert_eq!(code, 6, "{stderr}");
-    assert!(stderr.contains("not done: no member answered in time"), "{stderr}");
+    assert!(stderr.contains("not done: no member responded in time"), "{stderr}");
     assert_eq!(cluster.command(&["status"]).output().unwrap().status.code(), Some(6));
 }
 

@@ -101,7 +101,7 @@ fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
     cluster.kill(3);
     cluster.remove_machine(4);
     let (code, stderr) = run_expecting_failure(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
-    assert!(code == 2 && stderr.contains("has the members n4, which may still run"), "{stderr}");
+    assert!(code == 2 && stderr.contains("has the members n4, which may still be running"), "{stderr}");
 }
 
 #[test]

@@ -168,7 +168,7 @@ fn recover_suggests_restoring_a_backup_if_a_disk_has_no_usable_state() {
     fs::read_dir(snapshots).unwrap().for_each(|file| fs::remove_file(file.unwrap().path()).unwrap());
     let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
     assert!(exit_code == 4 && printed.ends_with("Restore the newest backup instead\n"), "{printed}");
-    assert!(run_shell(&cluster, &format!("{IOS} fsck n0")).0.contains("no peer can repair that"));
+    assert!(run_shell(&cluster, &format!("{IOS} fsck n0")).0.contains("no other member can repair this"));
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn recover_builds_a_state_only_from_sealed_disks_and_only_while_no_other_member_
     assert_rejected(&cluster, "show n1", 2, "is in use by another process");
     cluster.kill(2);
     cluster.leader();
-    assert_rejected(&cluster, "seal n2", 4, "leads this cluster, so a quorum runs");
+    assert_rejected(&cluster, "seal n2", 4, "leads this cluster, so the cluster still has a quorum");
     cluster.kill(1);
     eventually("there is no leader, so a disk can be sealed", || recover(&cluster, "seal n1").1 == 0);
     assert_rejected(&cluster, "build n1 --to new.ios", 4, "--accept-loss --dead n0,n2");
@@ -193,14 +193,14 @@ fn recover_builds_a_state_only_from_sealed_disks_and_only_while_no_other_member_
     assert_rejected(&cluster, "build n1 --to new.ios --dead n0,n2", 2, "--accept-loss");
     cluster.kill(0);
     let (printed, _) = recover(&cluster, "show n0 n1");
-    assert!(printed.contains("nothing acknowledged is missing"), "{printed}");
+    assert!(printed.contains("no acknowledged write is missing"), "{printed}");
     assert_rejected(&cluster, "build n0 n1 --to new.ios", 4, "the disk of n0 is not sealed");
     assert_eq!(recover(&cluster, "seal n0").1, 0);
     assert!(run_ok(&cluster, &format!("{IOS} inspect n0")).contains(", incarnation 1, sealed\n"));
     assert!(run_ok(&cluster, &format!("{IOS} fsck n0")).contains("nothing is wrong"));
     assert_rejected(&cluster, "build n0 n0 --to new.ios", 2, "copies of one disk of n0");
     let (printed, exit_code) = recover(&cluster, "build n0 n1 --to new.ios");
-    assert!(exit_code == 0 && printed.contains("nothing acknowledged is missing"), "{printed}");
+    assert!(exit_code == 0 && printed.contains("no acknowledged write is missing"), "{printed}");
     assert_eq!(restore_cluster(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "1\n");
 }
 
@@ -220,7 +220,7 @@ fn a_member_rebuilds_a_lost_snapshot_from_its_complete_log() {
     let mut cluster = stopped_after_a_snapshot("journal.segment_bytes = 65536\njournal.segment_records = 128\n");
     run_ok(&cluster, "rm n0/member/ios/snap/*");
     assert!(run_shell(&cluster, &format!("{IOS} fsck n0")).0.contains("nothing is lost"));
-    assert!(recover(&cluster, "show n0").0.contains("nothing acknowledged is missing"));
+    assert!(recover(&cluster, "show n0").0.contains("no acknowledged write is missing"));
     cluster.start_member(0);
     assert_eq!(cluster.ios(&["get", "a"]) + &cluster.ios(&["get", "b"]), "1\n2\n");
     eventually("it writes a new snapshot", || run_shell(&cluster, "ls n0/member/ios/snap/*").1 == 0);
@@ -268,7 +268,7 @@ fn all_keys_are_recovered_from_a_disk_without_its_identity_file() {
         assert!(exit_code == 10 && printed.contains("identity file"), "{printed}");
         assert_eq!(recover(&cluster, "seal n0").1, 0);
         let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
-        assert!(exit_code == 4 && printed.contains("those after 20") && !printed.contains("2001-"), "{printed}");
+        assert!(exit_code == 4 && printed.contains("writes after 20") && !printed.contains("2001-"), "{printed}");
         run_ok(&cluster, suggested_next_commands(&printed)[0]);
         let keys = run_ok(&cluster, &format!("{IOS} export --archive new.ios"));
         assert!(keys.contains(r#"{"keys":2}"#), "{printed}{keys}");

@@ -141,7 +141,7 @@ fn a_transaction_that_is_rejected_despite_the_probe_is_split_only_after_a_warnin
     cluster.edit_config(|text| text + "\n[node]\nmax_request_bytes = \"4KiB\"\n");
     cluster.start_member(0);
     cluster.leader();
-    assert_exit_and_output(&cluster, "revert k/ --to 2 --yes", 3, "rejected as too large, so this takes several");
+    assert_exit_and_output(&cluster, "revert k/ --to 2 --yes", 3, "rejected as too large, so the revert takes several");
     assert_eq!(cluster.ios(&["ls"]), "k/1, 1\nk/3, 1\n");
 }
 

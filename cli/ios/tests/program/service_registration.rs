@@ -52,7 +52,7 @@ fn command_that_exits_during_an_outage_is_not_reported_as_running() {
     cluster.kill(0);
     std::fs::write(cluster.root.path().join("end"), "").unwrap();
     assert_eq!(service.exit_code(), Some(42));
-    assert!(service.stderr().contains("the key may stay") && !service.stderr().contains("runs on"));
+    assert!(service.stderr().contains("the key could not be deleted") && !service.stderr().contains("keeps running"));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_registration_does_not_overwrite_or_delete_a_key_that_another_client_wrote()
         RunningCommand::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
     wait_for_lines(&cluster, "started", 1);
     cluster.ios(&["put", "web", "permanent"]);
-    service.wait_for_notice("The command runs on");
+    service.wait_for_notice("The command keeps running");
     service.signal(Signal::TERM);
     service.exit_code();
     let (code, error) = exit_code_and_stderr(&cluster, &["register", "web", "b", "--", "true"]);

@@ -75,7 +75,7 @@ fn log_counts_the_lines_dropped_during_backpressure() {
     std::thread::spawn(move || BufReader::new(reader).lines().try_for_each(|line| line_sender.send(line.unwrap())));
     // The notice shows that the buffer has been drained. Until then, the member could drop its last line too.
     let drop_notice = std::iter::from_fn(|| lines.recv_timeout(TIMEOUT).ok())
-        .find(|line| line.contains("lines of this log are missing here"))
+        .find(|line| line.contains("log lines were dropped here"))
         .expect("the log reports the gap");
     assert!(drop_notice.contains("\"dropped\":") && !drop_notice.contains("\"dropped\":0"), "{drop_notice}");
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");

@@ -216,7 +216,7 @@ fn an_import_leaves_the_keys_of_live_leases_alone() {
     let export = cluster.ios(&["export"]);
     cluster.ios(&["txn", &format!("delete released; put taken 2 --lease {lease}; put new 2 --lease {lease}; put y 2")]);
     let output = ios_with_stdin(&cluster, &["import", "--replace", "--all"], export.as_bytes());
-    assert!(String::from_utf8_lossy(&output.stderr).contains("4 keys are left alone"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("4 keys were skipped"), "{output:?}");
     assert_output_and_exit(&cluster, &["ls"], "held, 1\nnew, 2\ntaken, 2\nz, 1\n", 0);
     assert!(cluster.ios(&["lease", "show", &lease]).ends_with("held\nnew\ntaken\n"));
 }
@@ -239,8 +239,8 @@ fn an_invalid_export_is_rejected_before_anything_is_written() {
     cluster.ios(&["delete", "--all"]);
     let truncated = valid_export.lines().take(3).map(|line| format!("{line}\n")).collect::<String>();
     for (export, reason) in [
-        (String::new(), "the file ends after line 0, and is cut off"),
-        (truncated, "the file ends after line 3, and is cut off"),
+        (String::new(), "the file is truncated; it ends after line 0"),
+        (truncated, "the file is truncated; it ends after line 3"),
         (
             valid_export.replace("\"keys\":3", "\"keys\":4"),
             "-:5: there should be 4 keys before this line, but there are 3",

@@ -23,7 +23,7 @@ fn receive(socket: &UnixDatagram) -> String {
 fn a_member_is_ready_when_it_listens_even_without_a_quorum() {
     let mut cluster = Cluster::prepare(3, "");
     let socket = start_with_socket(&mut cluster);
-    assert_eq!(receive(&socket), "READY=1\nSTATUS=n0 has read its data and listens\n");
+    assert_eq!(receive(&socket), "READY=1\nSTATUS=n0 has loaded its data and is listening\n");
     // The peer port opens last.
     std::net::TcpStream::connect(cluster.peer_address(0)).unwrap();
     assert_eq!(get(cluster.http_address(0), "/readyz").0, 503);

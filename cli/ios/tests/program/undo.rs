@@ -74,7 +74,7 @@ fn a_deletion_too_large_for_the_history_reports_which_part_can_be_undone() {
         &cluster,
         "delete --prefix k",
         0,
-        "are compacted; to take back the others: ios undo 4 --prefix=k\n",
+        "are compacted; to undo the remaining deletions: ios undo 4 --prefix=k\n",
     );
 }
 
@@ -147,8 +147,8 @@ fn operation_of_several_revisions_is_one_row_and_is_undone_as_a_whole() {
         ("delete --prefix a/", 0, "9..10"),
         ("delete --prefix b/", 0, "11..12"),
         ("history --limit 1", 0, "delete  b/...  (1500 keys)\n"),
-        ("history --from 12", 0, "its operation may have more"),
-        ("history --prefix b/ --limit 1", 0, "its operation may have more"),
+        ("history --from 12", 0, "the operation may have changed more keys"),
+        ("history --prefix b/ --limit 1", 0, "the operation may have changed more keys"),
         ("history --author nobody", 3, "no change found"),
         ("undo 10..10 --dry-run", 0, "\n1000 to restore"),
         ("undo 10 --dry-run", 0, "\n2000 to restore"),
@@ -157,7 +157,7 @@ fn operation_of_several_revisions_is_one_row_and_is_undone_as_a_whole() {
         (&format!("import {}", file.display()), 0, "1500 keys written"),
         ("history --author ios --limit 1", 0, "create  b/...  (1500 keys)\n"),
         ("compact 12", 0, "OK"),
-        ("undo 11 --yes", 3, "only a part of the operation"),
+        ("undo 11 --yes", 3, "only a part of this operation"),
     ] {
         assert_exit_and_output(&cluster, line, code, expected_text);
     }

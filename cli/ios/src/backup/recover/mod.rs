@@ -81,9 +81,12 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     report_owner(path);
     match is_json(global) {
         true => print_line(json!({ "id": node.0, "sealed": true }))?,
-        false => print_line(format_args!("{node} is sealed: it never votes again"))?,
+        false => print_line(format_args!("{node} is sealed, and can never vote again"))?,
     }
-    print_notice("once all surviving disks are sealed, copy them to one machine, and name them all in this command:");
+    print_notice(
+        "seal all other surviving data directories too. Then copy them to one machine, and list them all in this \
+         command:",
+    );
     print_notice(format_args!("  {}", build_command_line(global, &[path.to_owned()], Path::new("recovered.ios"))));
     Ok(Exit::Ok)
 }
@@ -100,7 +103,8 @@ fn ensure_no_quorum_runs(global: &Global, identity: &Identity) -> Result<(), Com
     let cluster = cluster.or_else(|| members::statuses(&members).find_map(|status| status.cluster));
     if let Some(leader) = cluster.and_then(|cluster| leader_of(&members, cluster)) {
         let message = format!(
-            "nothing was sealed: {} leads this cluster, so a quorum runs. Start {node} again; `ios doctor` tells how",
+            "nothing was sealed: {} leads this cluster, so the cluster still has a quorum. Start {node} again; `ios \
+             doctor` prints the command",
             leader.name()
         );
         return Err(CommandError::new(Exit::NotDone, message));
@@ -114,7 +118,9 @@ fn identity_to_seal(path: &Path) -> Result<Identity, CommandError> {
     let mut directory = open_data_directory(path)?;
     match identity_in(&mut directory) {
         Ok(Identity { node, bootstrapped: None, .. }) => {
-            let message = format!("{node} has never been part of a running cluster, so its disk holds no new write");
+            let message = format!(
+                "{node} has never been part of a running cluster, so its data directory holds no writes to recover"
+            );
             Err(CommandError::new(Exit::Usage, message))
         }
         Err(error) if error.is_identity_lost() => guess_identity(&mut directory, 0)
@@ -135,8 +141,8 @@ fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), Com
         return Ok(());
     }
     let message = format!(
-        "nothing was done: the cluster of {} has the members {}, which may still run but are not in the \
-         configuration file. With --config, give a file that has a [[member]] for each of them",
+        "nothing was done: the cluster of {} has the members {}, which may still be running but are not in the \
+         configuration file. Use --config with a file that has a [[member]] table for each of them",
         identity.node,
         member_names(unlisted)
     );
@@ -146,13 +152,19 @@ fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), Com
 fn open_data_directory(path: &Path) -> Result<Directory, CommandError> {
     Directory::open_to_read(path).map_err(|error| match error {
         DirectoryError::Locked { .. } if package::is_service(Some(Path::new(package::CONFIG)), path) => {
-            let message = format!("the member still runs. Stop it first:\n  {}\n  {}", package::STOP, own_command());
+            let message = format!(
+                "the member is still running. Stop it first, then repeat this command:\n  {}\n  {}",
+                package::STOP,
+                own_command()
+            );
             CommandError::new(Exit::Usage, message)
         }
         // The message of these errors would suggest formatting the directory, which is the wrong step in a recovery.
         DirectoryError::Blank(_) | DirectoryError::Missing(_) => {
-            let message =
-                format!("{} holds no data, so it needs no seal. Name only the disks that are left", path.display());
+            let message = format!(
+                "{} holds no data, so it needs no seal. List only the data directories that have survived",
+                path.display()
+            );
             CommandError::new(Exit::Usage, message)
         }
         error => CommandError::server(ServerError::Directory(error)),
@@ -234,7 +246,7 @@ impl SurvivingDisks {
             let disk = disk.map_err(|error| {
                 let mut error = CommandError::server(ServerError::Open { data: path.clone(), error });
                 if global.config.is_none() {
-                    error.message += ". Give the configuration file of the cluster with --config";
+                    error.message += ". Specify the cluster's configuration file with --config";
                 }
                 error
             })?;
@@ -292,13 +304,15 @@ impl SurvivingDisks {
 
     fn completeness_verdict(&self) -> String {
         if self.is_complete {
-            return "nothing acknowledged is missing: each quorum that may have stored a write includes one of these \
-                    disks"
+            return
+                "no acknowledged write is missing, because every quorum that may have stored a write includes one of \
+                 these disks"
                 .to_owned();
         }
         if self.all_disks_retired {
-            return "acknowledged writes may be missing, because the cluster went on without these disks: each is a \
-                    refused copy, or on one side of a fork"
+            return
+                "acknowledged writes may be missing, because the cluster continued without these disks: each of them \
+                 is either a copy that the cluster rejected, or belongs to one side of a fork"
                 .to_owned();
         }
         let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
@@ -308,13 +322,13 @@ impl SurvivingDisks {
         };
         let lost_writes = self
             .last_written
-            .map(|time| format!(". Later writes may be lost, and those after {} certainly are", format_utc(time)))
+            .map(|time| format!(". Later writes may be lost, and writes after {} are certainly lost", format_utc(time)))
             .unwrap_or_default();
         let hint = |path| format!("\n{path} is damaged or incomplete. If it is a copy, copy the original again");
         let corruption: String = self.corrupted_directories.iter().map(hint).collect();
         format!(
-            "acknowledged writes may be missing, because {reason}. If you can read another disk, add it\n\
-             everything up to index {certain_index} is certain{lost_writes}{corruption}"
+            "acknowledged writes may be missing, because {reason}. If you can read the disk of another member, add \
+             it to this command\nall writes up to log index {certain_index} are present{lost_writes}{corruption}"
         )
     }
 }
@@ -372,7 +386,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         {
             let seal =
                 format!("{} recover seal {}{}", quoted(&program()), absolute_path_text(path), cluster_options(global));
-            message += &format!(". Seal it, and if this is a copy, also the original:\n  {seal}");
+            message += &format!(". Seal it with the command below. If it is a copy, seal the original too:\n  {seal}");
         }
         CommandError::new(Exit::NotDone, message)
     })?;
@@ -388,7 +402,8 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     }
     if disks.all_disks_retired {
         print_notice(
-            "if the cluster still runs, compare `ios export --archive FILE` with `ios export`. Only if it is lost,",
+            "if the cluster is still running, do not restore this file: compare `ios export --archive FILE` with \
+             `ios export`. Only if the cluster is lost,",
         );
     }
     print_restore_commands(
@@ -404,7 +419,7 @@ fn print_restore_commands(global: &Global, file: &str, disks: &[(NodeId, PathBuf
     let restore = format!("{} restore {file}", quoted(&program()));
     let is_packaged = package::is_service(global.config.as_deref(), Path::new(package::DATA));
     print_notice(
-        "bootstrap the new cluster with this file. Copy it to the same path on the machine of each member, and run:",
+        "create the new cluster from this file. Copy the file to the same path on each member's machine, and run:",
     );
     if open_data_directory(&disks[0].1)?.metadata().addresses.values().any(|member| member.name.is_some()) {
         print_notice(format_args!("  {restore} --for-etcd --data EMPTY_DIRECTORY"));
@@ -442,7 +457,9 @@ fn execute_retired_disks(
 ) -> Result<(), CommandError> {
     if !arguments.loss.accept_loss {
         let command = build_command_line(global, &arguments.data, &arguments.to);
-        let message = format!("nothing was written. To save what these disks hold:\n  {command} --accept-loss");
+        let message = format!(
+            "nothing was written. To save the data that these disks contain anyway:\n  {command} --accept-loss"
+        );
         return Err(CommandError::new(Exit::NotDone, message));
     }
     recovery.execute_without_missing();
@@ -455,9 +472,9 @@ fn execute_retired_disks(
 fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> CommandError {
     let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
     let message = format!(
-        "nothing was written. A backup may have more than these disks. If the missing data is lost for good, go on \
-         without it by running the command below. The members of missing disks must never come back, or there will \
-         be two clusters:\n  {} --accept-loss{dead}",
+        "nothing was written. First check your backups, which may have newer data than these disks.\nIf the missing \
+         data is permanently lost, the command below continues without it. The members whose disks are missing must \
+         never be started again, or there will be two clusters:\n  {} --accept-loss{dead}",
         build_command_line(global, data, to)
     );
     CommandError::new(Exit::NotDone, message)
@@ -477,8 +494,9 @@ fn ensure_cluster_is_down(global: &Global, cluster: Option<ClusterId>) -> Result
         // harmless: it cannot vote, and no leader is left that could give it a vote.
         if is_of_cluster || member.response.is_err() && member.is_connected && !member.waits_without_data() {
             let message = format!(
-                "nothing was written: {} at {} still runs. Stop it, seal its disk and add that disk, which reduces \
-                 or avoids the loss. If its directory is empty, only stop it",
+                "nothing was written: {} at {} is still running. Stop it, seal its data directory, and add that \
+                 directory to this command, which reduces or avoids the loss. If its directory is empty, you only \
+                 need to stop it",
                 member.node.map_or("a process".to_owned(), |node| node.to_string()),
                 member.endpoint
             );

@@ -69,14 +69,18 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     takeover.commit(false, Store::add_ancestor).map_err(to_command_error)?;
     report_owner(data);
     let text = format!(
-        "{id} has taken over, as a cluster of one. The old files are in {}.old.*",
+        "{id} has taken over, and is now a single-member cluster. The old files are in {}.old.*",
         Directory::disk_path(data).display()
     );
     print_line(if is_json(global) { report.to_string() } else { text })?;
-    print_notice("start this member as before, and restart its clients: sessions have ended, and leases have new ids");
+    print_notice(
+        "start this member as before. Then restart its clients, because their sessions have ended and their leases \
+         have new ids",
+    );
     print_notice("as after a restore, the revision has jumped ahead, and earlier revisions cannot be read or watched");
     print_notice(
-        "old members go into quarantine when they reach it. A site that is only cut off goes on taking writes",
+        "members of the old cluster are quarantined when they contact this member. A site that is only cut off from \
+         the network keeps accepting writes",
     );
     if let Some(warning) = iosdb_server::long_revisions_warning(revision.0) {
         print_notice(format_args!("warning: {warning}"));
@@ -129,17 +133,18 @@ fn takeover_error(global: &Global, data: &Path, error: TakeoverError) -> Command
         TakeoverError::Rejected(TakeoverRejection::Loss(missing)) => {
             let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
             format!(
-                ". If a missing disk can be brought back, start its member instead. To go on without them:\n  \
-                 {}{} --accept-loss{dead}",
+                ".\nIf you can bring back a missing disk, start its member instead of taking over.\nOtherwise, this \
+                 command continues without the missing disks, and can lose acknowledged writes:\n  {}{} \
+                 --accept-loss{dead}",
                 command("takeover"),
                 cluster_options(global)
             )
         }
         TakeoverError::Rejected(TakeoverRejection::Quarantined(_)) => {
-            format!(". Only to abandon that cluster, first run: {}", command("resume"))
+            format!(". If you really want to abandon that cluster, first run: {}", command("resume"))
         }
         TakeoverError::Rejected(TakeoverRejection::NoAddress(_)) => {
-            ". Give a configuration file that lists it with --config".to_owned()
+            ". Use --config with a configuration file that lists that member".to_owned()
         }
         TakeoverError::Rejected(_) => ". Start this member as before, and run `ios doctor`".to_owned(),
         TakeoverError::Tls(_) | TakeoverError::Recovery(_) => String::new(),
@@ -169,27 +174,30 @@ fn print_rejoin_commands(
             format!("{ios} member reserve {} --peer {peer} --promote{placement_flags} --endpoints {endpoint}", id.0);
         print_notice(match name {
             Some(name) => format!(
-                "to bring {name} back, stop it, move its directory `member` away, run this, and start it with the \
-                 settings that are printed:\n  etcdctl --endpoints={endpoint} member add {} --peer-urls={}",
+                "to bring {name} back: stop it, move its `member` directory away, and run the command below. Then \
+                 start it with the settings that the command prints:\n  etcdctl --endpoints={endpoint} member add {} \
+                 --peer-urls={}",
                 quoted(name),
                 quoted(&peer_urls.join(","))
             ),
             None if package::is_service(Some(Path::new(package::CONFIG)), data) => format!(
-                "to bring {id} back, run as root on its machine:\n  \
-                 {}\n  [ ! -e {}/member ] || {}\n  {reserve}\n  {}",
+                "to bring {id} back, run these commands as root on its machine:\n  {}\n  [ ! -e {}/member ] || {}\n  \
+                 {reserve}\n  {}",
                 package::STOP,
                 package::DATA,
                 move_aside_command(package::DATA),
                 package::ENABLE
             ),
             None => format!(
-                "to bring {id} back, run this, and start it with an empty directory and --join {endpoint}:\n  {reserve}"
+                "to bring {id} back, run the command below. Then start that member with an empty data directory and \
+                 --join {endpoint}:\n  {reserve}"
             ),
         });
         if let Some(name) = name.as_ref().filter(|_| !placement_flags.is_empty()) {
             let member_argument = quoted(&role.map_or(name.clone(), |role| format!("{name}={role}")));
             print_notice(format_args!(
-                "and once it is ready:\n  {ios} member set {member_argument}{zone} --force --endpoints {endpoint}"
+                "when that member is ready, restore its role and zone:\n  {ios} member set {member_argument}{zone} \
+                 --force --endpoints {endpoint}"
             ));
         }
     }
@@ -218,8 +226,9 @@ pub fn resume(
         Some(Quarantine::TakenOver(_)) => print_consequences_of_abandonment(),
         Some(_) => {}
         None => print_notice(
-            "no takeover was abandoned. To abandon one that this member has never reached, stop the member, and add \
-             --abandon with the id of the new cluster. `ios inspect` prints that id for the directory that took over",
+            "no takeover was abandoned. To abandon a takeover that this member has not heard of, stop the member, \
+             and repeat this command with --abandon and the id of the new cluster. To find that id, run `ios \
+             inspect` on the data directory that took over",
         ),
     }
     print_line(match lifted_quarantine {
@@ -235,34 +244,41 @@ fn abandon(global: &Global, data: &Path, cluster: ClusterId, reported: Revision)
     let bootstrap = identity_in(&mut directory).ok().and_then(|identity| identity.bootstrapped);
     let own_cluster = bootstrap.map(|(own_cluster, _)| own_cluster).or(directory.metadata().cluster);
     let problem = match own_cluster {
-        None => Some("this directory belongs to no cluster yet"),
-        Some(own_cluster) if own_cluster == cluster => Some("this directory belongs to that cluster"),
+        None => Some("this data directory does not belong to a cluster yet"),
+        Some(own_cluster) if own_cluster == cluster => {
+            Some("this data directory belongs to the cluster that you want to abandon")
+        }
         Some(_) => None,
     };
     if let Some(problem) = problem {
-        let message = format!("nothing was abandoned, because {problem}. Run this for the members that you keep");
+        let message = format!(
+            "nothing was abandoned, because {problem}. Run this command on the members of the cluster that you want \
+             to keep"
+        );
         return Err(CommandError::new(Exit::NotDone, message));
     }
     directory.abandon(cluster, reported).map_err(|error| CommandError::server(error.into()))?;
     print_consequences_of_abandonment();
     if reported == Revision(0) {
         print_notice(
-            "if the revisions of the other cluster have 16 digits and those of this cluster do not, repeat this \
-             command, and pass one of them as --revision. Otherwise this cluster would continue below them",
+            "if the other cluster's revisions have 16 digits and this cluster's revisions are shorter, repeat this \
+             command with --revision and the other cluster's highest revision. Otherwise this cluster would continue \
+             with lower revisions than clients have seen",
         );
     }
-    let text = format!("this member ignores the cluster {cluster} from its next start");
+    let text = format!("from its next start, this member ignores the cluster {cluster}");
     print_line(if is_json(global) { json!({ "resumed": true }).to_string() } else { text }).map(|()| Exit::Ok)
 }
 
 fn print_consequences_of_abandonment() {
     print_notice(
-        "the other cluster is abandoned with its writes, as soon as this member is part of a quorum. This cluster then \
-         raises its revision above those of the other one, so that fencing tokens keep growing. That needs members \
-         that are newer than 1.0.0-rc.3. Restart the clients: earlier revisions can no longer be read or watched",
+        "the other cluster is abandoned with its writes as soon as this member is part of a quorum. This cluster \
+         then raises its revision above the other cluster's revisions, so that fencing tokens keep growing (this \
+         needs members that are newer than 1.0.0-rc.3).\nrestart the clients, because earlier revisions can no \
+         longer be read or watched",
     );
     print_notice(
-        "stop the members of the other cluster now, and give them new disks. If that cluster was resumed too, neither \
-         cluster yields, and both accept writes",
+        "stop the members of the other cluster now, and give them empty data directories. If that cluster was \
+         resumed too, both clusters keep accepting writes",
     );
 }

@@ -273,7 +273,7 @@ impl EtcdClient {
         let deadline = self.now() + self.timeout;
         match self.flush_and_read(deadline)? {
             true => Ok(()),
-            false => Err(CallError::unavailable(format!("no answer for {}", self.timeout))),
+            false => Err(CallError::unavailable(format!("no response for {}", self.timeout))),
         }
     }
 

@@ -60,9 +60,8 @@ pub fn export(
             )?;
         }
         Format::Simple | Format::Table | Format::Wide => print_line(format_args!(
-            "both stores have the same {keys} keys, as of revision {revision} of Ios\n\
-             before programs use etcd, restore it from its own snapshot with: --bump-revision {revision_bump} \
-             --mark-compacted"
+            "both stores have the same {keys} keys, as of revision {revision} of Ios\nbefore clients use etcd, take \
+             a snapshot of etcd, and restore it with: --bump-revision {revision_bump} --mark-compacted"
         ))?,
     }
     Ok(Exit::Ok)
@@ -106,7 +105,7 @@ impl Export<'_> {
         }
         Err(CopyError::Fatal(CommandError::new(
             Exit::NotDone,
-            "not safe to switch: programs still write to Ios or to etcd",
+            "not safe to switch: clients are still writing to Ios or to etcd",
         )))
     }
 

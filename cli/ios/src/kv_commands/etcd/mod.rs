@@ -195,9 +195,12 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
     let is_interrupted = interrupt_flag()?;
     let CopySummary { keys, revision, .. } = summary;
     print_notice(format_args!(
-        "{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"
+        "{keys} keys are copied, as of revision {revision} of etcd; later changes are copied as they happen"
     ));
-    print_notice("to switch: stop the programs that write to etcd, press Ctrl-C here, and wait for the last line");
+    print_notice(
+        "to switch to Ios: stop the clients that write to etcd, press Ctrl-C here, and wait for the message \"safe \
+         to switch\"",
+    );
     let mut last_copy = Ok(summary);
     let mut last_error = String::new();
     while !is_interrupted.load(Ordering::Relaxed) {
@@ -290,7 +293,10 @@ impl Import<'_> {
     fn raise_revision_and_compact(&mut self) -> Result<(), CopyError> {
         self.users.refresh(&mut self.etcd)?;
         if self.users.access.is_enabled && !users::is_auth_enabled(self.store)? {
-            print_notice("warning: unlike etcd, Ios is open to all until the switch, which copies the users");
+            print_notice(
+                "warning: etcd has authentication on, but Ios is open to all clients until the users are copied at \
+                 the end of the import",
+            );
         }
         // The revision comes from the clock, as in a restore. So a later restore of this cluster continues above it.
         let highest = self.etcd.revision()?.max(0).cast_unsigned() + REVISION_GAP;
@@ -520,7 +526,7 @@ impl Import<'_> {
                 Err(error) => return Err(error),
             }
         }
-        let message = "not safe to switch: programs still write to etcd";
+        let message = "not safe to switch: clients are still writing to etcd";
         Err(CopyError::Fatal(CommandError::new(Exit::NotDone, message)))
     }
 

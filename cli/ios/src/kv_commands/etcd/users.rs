@@ -91,14 +91,12 @@ impl Users {
         }
         match (is_enabled, is_auth_enabled(store)?) {
             (true, false) => push(AuthRequest::Enable),
-            (false, true) => {
-                print_notice("warning: unlike etcd, Ios has authentication on, so programs have to log in")
-            }
+            (false, true) => print_notice("warning: unlike etcd, Ios has authentication on, so clients have to log in"),
             _ => {}
         }
         let others: Vec<String> = old_users.into_iter().filter(|user| !users.contains_key(user)).collect();
         if !others.is_empty() {
-            print_notice(format_args!("warning: Ios keeps its users that etcd does not have: {}", others.join(", ")));
+            print_notice(format_args!("warning: these users exist only in Ios, and are kept: {}", others.join(", ")));
         }
         Ok(requests)
     }

@@ -44,13 +44,14 @@ pub fn undo(store: &Store, global: &Global, arguments: &Undo) -> Result<Exit, Co
     let keys = key.as_ref().map_or(Keys::with_prefix(prefix, b"", &mut end), |key| Keys::One(key.as_bytes()));
     let (plan, is_partial) = plan_undo(store, global, arguments, keys).map_err(|mut error| {
         if keys == Keys::ALL && error.is_denial() {
-            error.message += "; if you may read only some keys, add --prefix PREFIX or --key KEY";
+            error.message += "; if you have permission to read only some keys, add --prefix PREFIX or --key KEY";
         }
         error
     })?;
     if is_partial {
         print_notice(format_args!(
-            "warning: this is only a part of the operation, whose beginning is compacted. {USE_BACKUP_HINT}"
+            "warning: only a part of this operation can be undone, because its first changes are compacted. \
+             {USE_BACKUP_HINT}"
         ));
     }
     confirm_and_apply(store, global, options, plan).map(|exit| if is_partial { Exit::False } else { exit })
@@ -66,8 +67,8 @@ fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Res
         Some(Revisions::Range(first, last)) => return Ok((plan_range(first, last)?, false)),
         Some(Revisions::Operation(revision)) => revision,
         None => {
-            let message =
-                "not done: the history has no change by you; choose one from `ios history`, and run: ios undo REVISION";
+            let message = "not done: the history has no change by you; find the revision with `ios history`, and run: \
+                ios undo REVISION";
             let past = operations::last_own_change(store, global, keys).map_err(not_done)?;
             let past = past.ok_or_else(|| CommandError::new(Exit::NotDone, message))?;
             let revision = past.change.revision;
@@ -87,8 +88,9 @@ fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Res
             if runs.iter().any(|revision_run| revision_run.is_overwritten) =>
         {
             let message = format!(
-                "not done: this operation changed a key twice, and others wrote in between. To take back their \
-                 changes too, give the revisions {first}..{last}; --prefix or --key narrows that"
+                "not done: this operation changed a key twice, and other clients wrote in between. To undo their \
+                 changes too, give the revisions {first}..{last}. Use --prefix or --key to limit the undo to some \
+                 keys"
             );
             return Err(CommandError::new(Exit::NotDone, message));
         }
@@ -167,7 +169,10 @@ fn prompt_for_confirmation(options: &UndoOptions) -> Result<(), CommandError> {
         return Ok(());
     }
     if !io::stdin().is_terminal() {
-        return Err(CommandError::new(Exit::NotDone, "not done: add --yes to write this without being asked"));
+        return Err(CommandError::new(
+            Exit::NotDone,
+            "not done: add --yes to write these changes without confirmation",
+        ));
     }
     print_notice("Write this? [y/N]");
     let mut input = String::new();
@@ -241,7 +246,8 @@ impl<'a> PlanWriter<'a> {
         // `Exit::NotDone` would be wrong, because an earlier request may have written keys.
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         let message = format!(
-            "{error}. Some keys may have been written; for the others, run it again with the same revision or time"
+            "{error}. Some keys may have been written. To write the remaining keys, run the command again with the \
+             same revision or time"
         );
         CommandError::new(exit, message)
     }

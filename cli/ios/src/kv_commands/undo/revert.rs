@@ -73,8 +73,8 @@ pub fn revert(store: &Store, global: &Global, arguments: &Revert) -> Result<Exit
         ));
         if !order.is_creation_order_known() {
             print_notice(
-                "warning: the history no longer says when some of the keys were created, so those are restored in \
-                 alphabetical order. If the order matters, use --archive",
+                "warning: the history no longer shows when some of the keys were created, so these keys are restored \
+                 in alphabetical order. If the order matters, use --archive",
             );
         }
     }
@@ -90,7 +90,8 @@ pub fn revert(store: &Store, global: &Global, arguments: &Revert) -> Result<Exit
         while writer.send_next_request(&mut applier)? {
             if applier.is_split() && !is_announced {
                 print_notice(format_args!(
-                    "warning: the transaction is rejected as too large, so this takes several. {NOT_ATOMIC_HINT}"
+                    "warning: the transaction was rejected as too large, so the revert takes several transactions. \
+                     {NOT_ATOMIC_HINT}"
                 ));
                 prompt_for_confirmation(options).map_err(|error| writer.interruption_error(error))?;
                 is_announced = true;

@@ -48,7 +48,7 @@ impl ClusterQueryClient {
             match connection.and_then(|mut connection| Ok((self.query_over(&mut connection, topic)?, connection))) {
                 Ok((ClientResponse::ClusterQuery { payload, .. }, connection)) => {
                     self.connection = Some((endpoint, connection));
-                    return R::decode(payload).map_err(|error| CommandError::system("read the answer", error));
+                    return R::decode(payload).map_err(|error| CommandError::system("read the response", error));
                 }
                 Ok((ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. }, _)) => {
                     return Err(CommandError::new(Exit::NotDone, format!("not done: {denial}")));
@@ -75,7 +75,7 @@ impl ClusterQueryClient {
 }
 
 fn no_member_error(errors: impl Into<Unreachable>) -> CommandError {
-    CommandError::unreachable("no member answers; ", errors)
+    CommandError::unreachable("no member responds; ", errors)
 }
 
 /// The notice about a member whose clients are missing from the query's result.

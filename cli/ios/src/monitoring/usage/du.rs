@@ -59,7 +59,7 @@ impl SizeTotals {
             let query = SizeQuery { prefix, measure, cursor: &cursor, limit: u32::MAX };
             let response = store.send(encode_list(&[Operation::Sizes(query)]))?;
             let OperationReply::Sizes(page) = response.outcome()? else {
-                return Err(CommandError::new(Exit::Error, "invalid answer: it does not match the command"));
+                return Err(CommandError::new(Exit::Error, "invalid response: it does not match the request"));
             };
             for row in page.rows.items() {
                 self.total.add(measure, row);

@@ -113,8 +113,8 @@ impl Authority {
     pub fn create(directory: &Path) -> Result<Self, CommandError> {
         if directory.exists() {
             let message = format!(
-                "{} exists already. `ios tls renew` makes new certificates with the authorities in that directory; \
-                 for new authorities, choose another --dir",
+                "{} exists already. To issue new certificates with the certificate authorities in that directory, \
+                 use `ios tls renew`. To create new authorities, choose another --dir",
                 directory.display()
             );
             return Err(CommandError::new(Exit::Usage, message));
@@ -171,7 +171,7 @@ impl Authority {
                 if entry.is_revoked {
                     continue;
                 }
-                let reason = format!("it is lost or damaged. Run `ios tls revoke {name}`, and make a new one");
+                let reason = format!("it is lost or damaged. Run `ios tls revoke {name}`, and issue a new certificate");
                 return Err(CommandError::system(&format!("read {}", self.directory.join(file).display()), reason));
             };
             let hosts = if ca == PEER_CA { &mut entry.hosts.peer } else { &mut entry.hosts.client };

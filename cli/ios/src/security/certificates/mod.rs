@@ -157,7 +157,7 @@ fn parse_user(text: &str) -> Result<String, String> {
         return Err("a user name is used as a file name, so it cannot be empty or contain a /".to_owned());
     }
     if text.starts_with('n') && parse_node_id(text).is_ok() {
-        return Err("that is the name of a member; `ios tls renew` makes its certificates".to_owned());
+        return Err("that is the name of a member; use `ios tls renew` to create a member's certificates".to_owned());
     }
     Ok(text.to_owned())
 }
@@ -182,14 +182,14 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
             let table = tls_table(&path_in_table.map_err(|error| CommandError::system("find the directory", error))?);
             let hint = print_tls_table(&table, global.config.as_deref())?;
             print_notice(format_args!(
-                "made {shown}. {hint}. Each member needs {shown}/trust and its own directory, such as \
-                 {shown}/n0.\nFor commands as {FIRST_USER}:  {}",
+                "created {shown}. {hint}. Each member needs {shown}/trust and its own directory, such as \
+                 {shown}/n0.\nTo run commands as {FIRST_USER}:  {}",
                 export_command(&files)
             ));
         }
         Action::Issue { user, lifetime } => {
             let files = Authority::open(directory)?.issue_user(user, lifetime.days.unwrap_or(DEFAULT_DAYS))?;
-            print_notice(format_args!("made the certificate of {user}. To use it:  {}", export_command(&files)));
+            print_notice(format_args!("created the certificate of {user}. To use it:  {}", export_command(&files)));
         }
         Action::Renew { owners, drop_host, options } => {
             let authority = Authority::open(directory)?;
@@ -204,7 +204,7 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
         }
     }
     print_notice(format_args!(
-        "Whoever has {shown}/authority can make any certificate. Keep it off the members' machines."
+        "Anyone who has {shown}/authority can issue any certificate. Do not copy it to the members' machines."
     ));
     Ok(Exit::Ok)
 }
@@ -219,18 +219,19 @@ fn renew(authority: &Authority, directory: &Path, plan: &Plan, named: &[Owner]) 
     let owners = if named.is_empty() { plan.all_owners() } else { named.iter().cloned().collect() };
     let shown = directory.display();
     if authority.renew_trust(owners.iter().map(|owner| plan.lifetime_days(owner)).fold(DEFAULT_DAYS, u32::max))? {
-        print_notice(format_args!("made {shown}/trust; copy it to every member, and its ca.crt to every client"));
+        print_notice(format_args!("wrote {shown}/trust; copy it to every member, and its ca.crt to every client"));
     }
     for owner in &owners {
         plan.issue(authority, owner)?;
         print_notice(match owner {
-            Owner::Member(id) => format!("made {shown}/{id}; copy it to member {id}"),
-            Owner::User(user) => format!("made {shown}/users/{user}.crt and .key; copy them to each client of {user}"),
+            Owner::Member(id) => format!("wrote {shown}/{id}; copy it to member {id}"),
+            Owner::User(user) => format!("wrote {shown}/users/{user}.crt and .key; copy them to each client of {user}"),
         });
     }
     print_notice(
-        "The old files stay valid until they end. Members and `ios` read the new ones without a restart, if they may: \
-         with the package, run `chown -R ios:ios /etc/ios/tls` after copying.",
+        "The old certificates stay valid until they expire. Members and `ios` load the new files without a restart, \
+         provided that they can read them. If you installed the package, run `chown -R ios:ios /etc/ios/tls` after \
+         copying.",
     );
     Ok(())
 }

@@ -33,7 +33,9 @@ impl Plan {
         for (owner, IssuedCertificates { is_revoked, .. }) in &self.already_issued {
             match owner {
                 Owner::Member(id) if *is_revoked && owners.remove(owner) => {
-                    print_notice(format_args!("skipped {id}, which is revoked; `ios tls renew {id}` admits it again"));
+                    print_notice(format_args!(
+                        "skipped {id}, which is revoked; to give it new certificates, run `ios tls renew {id}`"
+                    ));
                 }
                 _ if *is_revoked => {}
                 Owner::Member(id) if !self.members.is_empty() && self.member(*id).is_none() => {
@@ -60,8 +62,12 @@ impl Plan {
             (_, Some(false)) => return Ok(()),
             (Owner::Member(id), _) if self.member(*id).is_some() => return Ok(()),
             (Owner::Member(id), _) => format!("the hosts of {id} are missing: add --config FILE, with its [[member]]"),
-            (Owner::User(user), None) => format!("{user} has no certificate; `ios tls issue {user}` makes one"),
-            (Owner::User(user), _) => format!("{user} is revoked; `ios tls issue {user}` admits the user again"),
+            (Owner::User(user), None) => {
+                format!("{user} has no certificate; to create one, run `ios tls issue {user}`")
+            }
+            (Owner::User(user), _) => {
+                format!("{user} is revoked; to give the user a new certificate, run `ios tls issue {user}`")
+            }
         };
         Err(CommandError::new(Exit::Usage, message))
     }

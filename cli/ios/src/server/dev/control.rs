@@ -7,6 +7,7 @@ use crate::{
     exit::{CommandError, Exit},
     process::output::print_line,
 };
+use iosdb_admin::dev::{COMMAND_SOCKET_NAME, PUBLIC_SOCKET_NAME};
 use rustix::{io::ioctl_fionread, process, termios::tcgetpgrp};
 use std::{
     fs,
@@ -21,9 +22,6 @@ use std::{
 
 /// The environment variable that holds the path of the socket.
 pub const SOCKET_VARIABLE: &str = "IOS_DEV_SOCKET";
-/// The socket's name if `ios dev` runs without a user's command. Only such sockets are found without
-/// [`SOCKET_VARIABLE`].
-const PUBLIC_SOCKET_NAME: &str = "socket";
 const LINE_BYTES_MAX: usize = 1024;
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,7 +38,7 @@ pub struct Request {
 
 impl ControlSocket {
     pub fn listen(directory: &Path, has_command: bool) -> Result<Self, CommandError> {
-        let path = directory.join(if has_command { "command" } else { PUBLIC_SOCKET_NAME });
+        let path = directory.join(if has_command { COMMAND_SOCKET_NAME } else { PUBLIC_SOCKET_NAME });
         let listener = UnixListener::bind(&path).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
         let with_hint = |error| format!("{error}; set TMPDIR to another directory");
         let to_error = |error| CommandError::system(&format!("listen at {}", path.display()), with_hint(error));
@@ -88,7 +86,7 @@ pub fn send_fault_command(socket: Option<&Path>, arguments: &[String]) -> Result
         Ok(serde_json::from_str(&io::read_to_string(stream)?)?)
     };
     let result = exchange().map_err(|error| {
-        CommandError::new(Exit::Unreachable, format!("`ios dev` does not answer at {}: {error}", path.display()))
+        CommandError::new(Exit::Unreachable, format!("`ios dev` does not respond at {}: {error}", path.display()))
     })?;
     print_line(result.map_err(|message| CommandError::new(Exit::Usage, message))?)?;
     Ok(Exit::Ok)
@@ -104,10 +102,13 @@ fn find_socket() -> Result<PathBuf, CommandError> {
     let sockets = directories.map(|entry| entry.path().join(PUBLIC_SOCKET_NAME));
     match &Vec::from_iter(sockets.filter(|path| UnixStream::connect(path).is_ok()))[..] {
         [only] => Ok(only.clone()),
-        [] => Err(CommandError::new(Exit::Unreachable, "no `ios dev` of this user runs; start one: ios dev -n 3")),
+        [] => Err(CommandError::new(Exit::Unreachable, "you have no running `ios dev`; start one: ios dev -n 3")),
         several => {
             let options: String = several.iter().map(|path| format!("\n  --socket {}", path.display())).collect();
-            Err(CommandError::new(Exit::Usage, format!("several `ios dev` run. Choose one by its pid:{options}")))
+            Err(CommandError::new(
+                Exit::Usage,
+                format!("several instances of `ios dev` are running. Choose one by its pid:{options}"),
+            ))
         }
     }
 }

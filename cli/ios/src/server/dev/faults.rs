@@ -60,7 +60,9 @@ impl Faults {
     pub fn new(options: &FaultOptions, nodes: u8) -> Result<Option<Self>, CommandError> {
         let reject = |message: String| CommandError::new(Exit::Usage, message);
         if fault_variable::value().is_some() {
-            return Err(reject(format!("{VARIABLE} is for a single member. Unset it, and use:  ios dev --faults")));
+            return Err(reject(format!(
+                "{VARIABLE} applies only to a single member. Unset it, and use:  ios dev --faults"
+            )));
         }
         let Some(names) = &options.faults else { return Ok(None) };
         let seed = options.seed.map_or_else(fault_variable::random_seed, Ok)?;
@@ -168,7 +170,7 @@ impl Faults {
         let kinds = Vec::from_iter(kinds.filter(|kind| self.counts.contains_key(*kind)));
         let counts = Vec::from_iter(kinds.iter().map(|kind| format!("{} {kind}", self.counts[*kind])));
         let counts = if counts.is_empty() {
-            "none, so this run has tested nothing about them".to_owned()
+            "none occurred, so this run did not test how the client handles faults".to_owned()
         } else {
             counts.join(", ")
         };

@@ -18,6 +18,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, SocketAddr, TcpStream},
     os::unix::process::CommandExt,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -33,6 +34,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How the members are run.
 pub struct MemberOptions {
     pub log: String,
+    /// The control socket of `ios dev`. The members name it in the commands that `ios doctor` prints.
+    pub socket: PathBuf,
     /// The faults of calls, as the value of the members' environment variable.
     pub faults: Option<String>,
     /// Whether Ctrl-C and Ctrl-Z reach the members. They must not if `ios dev` runs a user's command, because that
@@ -84,7 +87,7 @@ impl Members {
             command.env(fault_variable::VARIABLE, faults);
             log += &format!(",{LOG_TARGET}=warn");
         }
-        command.args(["--init", "--log", &log]);
+        command.args(["--init", "--log", &log, "--dev-socket"]).arg(&self.options.socket);
         for (other, peer) in (0..).zip(&self.peers).filter(|(other, _)| *other != id) {
             command.arg(format!("--detour={peer}={}", self.relay.address(id, other)));
         }
@@ -181,10 +184,10 @@ impl Members {
         let leader = match target {
             Target::Member(id) => return Ok(vec![id]),
             Target::Others => return Ok(self.cluster.ids().filter(|id| !assigned.contains(id)).collect()),
-            _ => self.wait_for("no member leads; name one, such as n0", Self::leader)?.0,
+            _ => self.wait_for("the cluster has no leader; name a member instead, such as n0", Self::leader)?.0,
         };
         let follower = self.running().find(|id| *id != leader && !assigned.contains(id));
-        Ok(vec![if target == Target::Leader { leader } else { follower.ok_or("no further follower runs")? }])
+        Ok(vec![if target == Target::Leader { leader } else { follower.ok_or("no other follower is running")? }])
     }
 
     /// Injects a fault. Returns once it has begun, with a description of what was done.
@@ -233,7 +236,7 @@ impl Members {
             self.outages.insert(id, Outage { is_pause: action == ProcessAction::Pause, target, until });
         }
         match action {
-            _ if ids.is_empty() => Err(format!("{named}: down or paused already")),
+            _ if ids.is_empty() => Err(format!("{named}: already down or paused")),
             ProcessAction::Crash => Ok(format!("{} crashed", member_names(&ids))),
             ProcessAction::Stop => Ok(format!("{} stopped", member_names(&ids))),
             _ => Ok(format!("{} paused", member_names(&ids))),
@@ -257,7 +260,9 @@ impl Members {
         for &id in &ids {
             let address = self.cluster.get(id).client;
             if !is_pause && TcpStream::connect(address).is_ok() {
-                return Err(format!("another process listens at {address}, perhaps n{id} started by hand; stop it"));
+                return Err(format!(
+                    "another process is listening at {address}, perhaps n{id} started by hand; stop that process first"
+                ));
             }
             self.end_outage(id).map_err(|error| error.message)?;
         }
@@ -266,7 +271,7 @@ impl Members {
                 (members.outages.contains_key(&id) || members.leader_known_to(id).is_some()).then_some(())
             };
             if self.wait_for("", has_settled).is_err() || self.outages.contains_key(&id) {
-                return Err(format!("n{id} does not answer: {}", self.cluster.get(id).last_log_line()));
+                return Err(format!("n{id} does not respond: {}", self.cluster.get(id).last_log_line()));
             }
         }
         Ok(format!("{} {}", member_names(&ids), if is_pause { "resumed" } else { "restarted" }))

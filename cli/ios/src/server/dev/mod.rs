@@ -391,10 +391,10 @@ fn print_cluster_info(
     for member in members.members() {
         print_line(format_args!("  n{}  {}  pid {}", member.id, member.client, Pid::as_raw(member.pid())))?;
     }
-    print_line("ios, etcdctl and curl all work at each of these addresses")?;
+    print_line("ios, etcdctl and curl can connect to any of these addresses")?;
     if is_temporary {
         print_line(format_args!(
-            "the data is temporary and removed at the end. To keep it:  {} --data DIR",
+            "the data is temporary, and is deleted when the cluster stops. To keep it:  {} --data DIR",
             cluster.command
         ))?;
     }
@@ -413,13 +413,17 @@ fn print_cluster_info(
     let variables: String = names.zip(paths).map(|(name, path)| format!(" ETCDCTL_{name}={path}")).collect();
     let endpoints = members.endpoints().join(",");
     if cluster.has_default_ports() && cluster.addresses[0].etcd.port() != iosdb_config::ETCD_PORT {
-        print_line(format_args!("port {} is in use, so clients of etcd need the next line", iosdb_config::ETCD_PORT))?;
+        print_line(format_args!(
+            "port {} is in use, so etcd clients need the variables on the next line",
+            iosdb_config::ETCD_PORT
+        ))?;
     }
-    print_line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}{variables}"))?;
+    print_line(format_args!("for etcd clients:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}{variables}"))?;
     let scheme = if cluster.has_tls { "https" } else { "http" };
     print_line(format_args!("web console:  {scheme}://127.0.0.1:{}/ui/", cluster.base_port))?;
     print_line(
-        "faults, typed here or after `ios dev fault`:  crash leader for=2s, pause n1, partition leader | rest, heal",
+        "to inject a fault, type it here or after `ios dev fault`:  crash leader for=2s, pause n1, partition leader \
+         | rest, heal",
     )
 }
 

@@ -60,7 +60,7 @@ impl MemberFault {
                 }
                 return Ok(Self::Partition(groups, fault_duration));
             }
-            _ => return Err(format!("`{name}` is not a fault of members. The faults are, for example: {EXAMPLES}")),
+            _ => return Err(format!("`{name}` is not a known fault. Examples of faults: {EXAMPLES}")),
         };
         match members {
             [word] => Ok(Self::Process(action, parse_target(word, "all", nodes)?, fault_duration)),

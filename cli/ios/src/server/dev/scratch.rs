@@ -63,7 +63,10 @@ pub fn run_janitor() -> Result<Exit, CommandError> {
     io::stdin().read_to_end(&mut bytes).map_err(|error| CommandError::system("read standard input", error))?;
     let root = Path::new(OsStr::from_bytes(&bytes));
     if !root.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(format!("{NAME}-").as_bytes())) {
-        return Err(CommandError::new(Exit::Usage, "`ios dev janitor` is started by `ios dev`, not by hand"));
+        return Err(CommandError::new(
+            Exit::Usage,
+            "`ios dev janitor` is an internal command of `ios dev`, and cannot be run directly",
+        ));
     }
     let mut clock = Clock::default();
     let deadline = clock.now() + STOP_TIMEOUT;

@@ -73,7 +73,7 @@ impl Supervisor<'_> {
     pub fn run_until_signal(&mut self) -> Result<i32, CommandError> {
         let Ok(leader) = self.await_leader(1, Time::NEVER)? else { return Ok(0) };
         if let Some(faults) = &self.faults {
-            print_line(format_args!("calls or members fail on purpose, with seed {}", faults.seed()))?;
+            print_line(format_args!("injecting faults into requests or members, with seed {}", faults.seed()))?;
         }
         print_line(format_args!("ready: n{leader} leads"))?;
         while !matches!(self.next_event(), Some(Event::Signal(signal)) if is_stop(signal)) {}
@@ -130,7 +130,10 @@ impl Supervisor<'_> {
         }
         let members = self.members.cluster.members().iter();
         let logs: String = members.map(|member| format!("\nn{}: {}", member.id, member.last_log_line())).collect();
-        Err(CommandError::new(Exit::Error, format!("not all members serve after {START_TIMEOUT}. They logged:{logs}")))
+        Err(CommandError::new(
+            Exit::Error,
+            format!("not all members were ready after {START_TIMEOUT}. They logged:{logs}"),
+        ))
     }
 
     fn next_event(&mut self) -> Option<Event> {

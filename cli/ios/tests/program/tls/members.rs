@@ -130,7 +130,7 @@ fn automatic_replacement_needs_a_client_certificate() {
     let mut cluster = Cluster::prepare(1, "[node]\nreplace = 'auto'\n");
     enable_tls(&mut cluster);
     cluster.start_member_with_setup(0, "unset IOS_CERT IOS_CERT_KEY");
-    assert!(cluster.wait(0) == Some(2) && cluster.log(0).contains("asks the others as a client"));
+    assert!(cluster.wait(0) == Some(2) && cluster.log(0).contains("contacts the other members as a client"));
 }
 
 #[test]

@@ -164,7 +164,11 @@ fn member_that_denies_access_is_not_treated_as_stopped() {
     [0, 2].into_iter().for_each(|id| cluster.kill(id));
     cluster.signal(1, Signal::STOP);
     assert_prints(&cluster, "recover seal n0", "is sealed");
-    assert_prints(&cluster, "recover build n0 --to file --accept-loss --dead n1,n2 --user eve:marker", "still runs");
+    assert_prints(
+        &cluster,
+        "recover build n0 --to file --accept-loss --dead n1,n2 --user eve:marker",
+        "is still running",
+    );
 }
 
 #[test]
