@@ -137,7 +137,7 @@ impl Arguments {
             Some(Command::Kv(KvCommand::Export { .. })) if format == Format::Json => return Ok(arguments),
             Some(command) if command.accepts_output_format() => return Ok(arguments),
             None | Some(Command::Repl) => {
-                "the interactive client has only one output format; use a single command, such as: ios get KEY --output json"
+                "the interactive client has a fixed format; use a single command, such as: ios get KEY --output json"
             }
             Some(_) => "this command has only one output format",
         };

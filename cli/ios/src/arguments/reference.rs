@@ -28,7 +28,7 @@ fn wrap_paragraphs(text: &str) -> String {
             line += &format!("{word} ");
         }
         let line = line.trim_end();
-        wrapped += &format!("{line}{}\n\n", if line.ends_with('.') { "" } else { "." });
+        wrapped += &format!("{line}{}\n\n", if line.ends_with(['.', ':']) { "" } else { "." });
     }
     wrapped
 }
