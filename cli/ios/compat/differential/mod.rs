@@ -44,7 +44,7 @@ use watches::Stream;
 
 const ETCD_PAGE: &str = include_str!("../../../../docs/reference/etcd.md");
 /// The heading in [`ETCD_PAGE`] above the table of the known differences in responses.
-const RESPONSES_HEADING: &str = "## Differences in single answers";
+const RESPONSES_HEADING: &str = "## Differences in individual responses";
 /// The heading above the differences that occur only with some releases of etcd.
 const RELEASES_HEADING: &str = "## Where etcd's releases differ";
 /// With bcrypt, etcd can verify the passwords in a snapshot of Ios. The election timeout is the default of etcd,

@@ -19,7 +19,7 @@ use iosdb_gateway::{
 use prost::Message;
 use std::{collections::BTreeMap, mem};
 
-const VERDICTS_HEADING: &str = "## Differences in verdicts";
+const VERDICTS_HEADING: &str = "## Differences in permission checks";
 const USERS: [&str; 4] = ["root", "ada", "bob", "eve"];
 const ROOT: usize = 0;
 const ROLES: [&str; 4] = ["one", "two", "three", "four"];
