@@ -17,12 +17,12 @@ pub struct ChaosOptions {
     /// Number of members
     #[arg(short, long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     pub nodes: u8,
-    /// Run the cluster as it is deployed: a host for each member, TLS, users, worker threads and an archive. This adds
-    /// the operator's procedures and further faults, and needs root
+    /// Run the cluster as in production, with a separate host for each member, TLS, users, worker threads and a
+    /// continuous backup. This also tests operating procedures and more faults. Requires root
     #[arg(long, default_value_if("soak", "true", "true"))]
     pub deployed: bool,
-    /// Look for leaks: a deployed run of two hours with default settings, few faults and the load of Kubernetes. Member
-    /// 0 is never restarted. The plot is soak.svg in --dir
+    /// Look for leaks: run as with --deployed for two hours, with default settings, few faults and a Kubernetes-like
+    /// load. Member 0 is never restarted. Writes the plot soak.svg to --dir
     #[arg(long, requires = "dir", conflicts_with = "cycles")]
     pub soak: bool,
     /// How long to inject faults. The run takes longer, because the last fault must end and the final checks follow

@@ -62,10 +62,10 @@ pub struct CostlyOptions {
     /// Memory of each member's cgroup
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = units::size)]
     memory: u64,
-    /// Quota of the limited user. Her states and requests grow with it
+    /// Quota of the limited user. The user's data and requests grow with the quota
     #[arg(long, value_name = "SIZE", default_value = "10MiB", value_parser = units::size)]
     quota: u64,
-    /// Give the user only her quota, and no limits on requests, watches and leases
+    /// Give the user only a quota, and no limits on requests, watches and leases
     #[arg(long)]
     no_limits: bool,
     /// How long to send requests
@@ -77,13 +77,13 @@ pub struct CostlyOptions {
     /// Stop after the attacks on TLS, which do not need root
     #[arg(long)]
     only_tls: bool,
-    /// Highest accepted CPU time of one step
+    /// Fail if one step of a member's event loop takes more CPU time than this
     #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = parse_positive_duration)]
     step_at_most: Nanos,
-    /// Decides the random requests and their members
+    /// Seed for the random requests and for the members that receive them
     #[arg(long, value_name = "N", default_value_t = 0)]
     seed: u64,
-    /// The program that the members run [default: this one]
+    /// The binary that the members run [default: this binary]
     #[arg(long, value_name = "PATH")]
     ios: Option<PathBuf>,
     /// Directory for the data of the temporary cluster; a subdirectory is created and removed
@@ -126,7 +126,7 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
     run_attackers(&cluster, options, &mut report).map_err(failed)?;
     let after = statuses();
     report.violations.extend(cluster.check().err().map(|error| error.to_string()));
-    report.require(after.len() == members.len(), "a member does not answer");
+    report.require(after.len() == members.len(), "a member does not respond");
     report.require(view(&after) <= view(&before), "there was an election");
 
     restart_members(&mut cluster, &groups)?;
@@ -307,7 +307,7 @@ impl Report {
         } else {
             let step = step_us.map_or("not known".to_owned(), |us| format!("{} ms of CPU time", us / 1000));
             print_line(format!(
-                "batches: {} of the limited user, with {} successful answers; {} of the unauthenticated client\n\
+                "batches: {} of the limited user, with {} successful replies; {} of the unauthenticated client\n\
                  peak memory of the members: {peak_mib:?} MiB\n\
                  longest step: {step}\n\
                  slowest refresh of another user's lease: {refresh_ms} ms",

@@ -57,7 +57,7 @@ pub struct FullOptions {
     /// Size of each value
     #[arg(long, value_name = "SIZE", default_value = "4096", value_parser = units::size)]
     value: u64,
-    /// The program that the members run [default: this one]
+    /// The binary that the members run [default: this binary]
     #[arg(long, value_name = "PATH")]
     ios: Option<PathBuf>,
     /// Directory for the data of the temporary cluster; a subdirectory is created and removed

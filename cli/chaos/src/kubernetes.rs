@@ -244,7 +244,7 @@ impl ApiServer {
         let deadline = self.clock.now() + REQUEST_TIMEOUT;
         loop {
             let connection = self.connection.take().or_else(|| self.client.connect(REQUEST_TIMEOUT));
-            let mut connection = connection.ok_or("no member answers a client of Kubernetes' load")?;
+            let mut connection = connection.ok_or("no member responds to a client of Kubernetes' load")?;
             connection.set_timeout(CALL_TIMEOUT);
             match call(&mut connection) {
                 Ok(response) => {

@@ -79,7 +79,7 @@ Examples:
   ios-chaos --soak --dir ./soak
   ios-chaos --cycles 1 --faults kill,partition,disk-error --dir ./chaos";
 
-/// Run a cluster of Ios on this machine, inject faults, and check that its clients saw consistent answers.
+/// Run a cluster of Ios on this machine, inject faults, and check that its clients got consistent replies.
 #[derive(Parser, Debug)]
 #[command(name = "ios-chaos", version, before_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -113,7 +113,7 @@ enum Command {
     Full(full::FullOptions),
     /// Check that clusters of 3 and 5 start, take writes and fail over with round trips of 2 s, and with syncs of 5 s
     ///
-    /// A minute after the delays have ended, a failover must be quick again. The exit code is 8 if a step fails.
+    /// A minute after the delays have ended, a failover must be fast again. The exit code is 8 if a step fails.
     #[command(before_help = "Examples:\n  ios-chaos slow")]
     Slow,
 }

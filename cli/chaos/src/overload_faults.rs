@@ -85,7 +85,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
     let summary = format!("{done} of {count} values of {} kB written in {elapsed}", value.len() / 1000);
     // An overloaded cluster may reject a write, but it must respond.
     if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Unknown { .. })) {
-        return Err(RunError::Violation(format!("writes of a burst got no answer: {summary}")));
+        return Err(RunError::Violation(format!("writes of a burst got no reply: {summary}")));
     }
     Ok((done, summary))
 }

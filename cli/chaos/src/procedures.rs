@@ -114,7 +114,7 @@ pub fn change_authorities(cluster: &mut TestCluster) -> Result<FaultOutcome, Run
     cluster.wait(RELOAD_TIME)?;
     cluster.retry(|cluster| ensure(cluster.ios(with_old_certificate).is_err(), "the old CA is still trusted"))?;
     [new, old].iter().try_for_each(|directory| remove_directory(directory))?;
-    took_effect("every member uses certificates of the new CAs, and one of the old CA is refused")
+    took_effect("every member uses certificates of the new CAs, and a certificate of the old CA is rejected")
 }
 
 /// Calls `change`, and waits until every member has read the certificates that it has written. Then resets a connection
@@ -150,7 +150,7 @@ pub fn change_password(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
         ensure(log_in(&mut connection, &old).is_err(), format!("n{id} accepts the old password"))?;
         cluster.retry(|_| log_in(&mut connection, &new).and_then(|()| connection.revision()).map_err(violation))?;
     }
-    took_effect("every member refuses the old password and its token, and accepts the new one")
+    took_effect("every member rejects the old password and its token, and accepts the new one")
 }
 
 pub fn check_doctor(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
@@ -164,7 +164,7 @@ pub fn check_doctor(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
         diagnostics => Err(violation(format!("n{id} is dead, but `ios doctor` reports {}", Value::from(diagnostics)))),
     })?;
     cluster.start(id)?;
-    took_effect(format!("n{id} was killed, and is the only finding: {diagnostic}"))
+    took_effect(format!("n{id} was killed, and `ios doctor` reports only that: {diagnostic}"))
 }
 
 pub fn await_no_diagnostics(cluster: &mut TestCluster) -> Result<(), RunError> {

@@ -47,7 +47,7 @@ impl Summary {
         let rows = self.medians.iter().map(|(name, medians)| {
             Vec::from_iter([name.clone()].into_iter().chain(medians.map(|median| format!("{median:.1}"))))
         });
-        let remark = if self.is_growth_checked { "" } else { "growth is not judged in less than an hour\n" };
+        let remark = if self.is_growth_checked { "" } else { "growth is checked only in runs of at least an hour\n" };
         format_table(&["MEDIAN IN QUARTER", "1", "2", "3", "4"], &Vec::from_iter(rows)) + remark
     }
 

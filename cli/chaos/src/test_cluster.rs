@@ -250,7 +250,7 @@ impl TestCluster {
 
     pub fn await_responses(&mut self) -> Result<(), RunError> {
         let target = self.load.response_count() + RESPONSES_MIN;
-        self.require(RESPONSE_TIMEOUT, "clients are answered by a quorum", |cluster| {
+        self.require(RESPONSE_TIMEOUT, "clients get replies from a quorum", |cluster| {
             cluster.load.response_count() >= target
         })
     }

@@ -61,7 +61,7 @@ fn watch_through_etcd(mut client: FailoverClient, first: Revision) -> Result<Tim
     let mut timed_changes = TimedChanges::new();
     let mut clock = Clock::default();
     loop {
-        let mut connection = client.connect(TIMEOUT).ok_or("no member answers")?;
+        let mut connection = client.connect(TIMEOUT).ok_or("no member responds")?;
         let next = timed_changes.last().map_or(first.0, |(change, _)| change.revision.0 + 1);
         if connection.watch(next.cast_signed()).is_err() {
             continue;

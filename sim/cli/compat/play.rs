@@ -27,14 +27,20 @@ struct Play {
 }
 
 impl Play {
+    /// Opens a scenario that passes, and waits for its verdict.
     fn start(arguments: &[&str]) -> (Self, Browser) {
+        let (play, mut browser) = Self::open(arguments);
+        browser.expect("#verdict", "all checks passed");
+        (play, browser)
+    }
+
+    fn open(arguments: &[&str]) -> (Self, Browser) {
         let dir = tempfile::tempdir().unwrap();
         let mut server =
             Command::new(SIM).arg("play").args(arguments).current_dir(&dir).stdout(Stdio::piped()).spawn().unwrap();
         let line = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         let play = Self { server, url: line.replace("Open ", ""), dir };
-        let mut browser = Browser::open(&play.url);
-        browser.expect("#verdict", "every property holds");
+        let browser = Browser::open(&play.url);
         (play, browser)
     }
 }
@@ -85,11 +91,11 @@ fn faults_added_by_clicks_lose_a_write_and_the_shrunk_file_replays() {
     click_and_expect_status(browser, "#blackout", "", "crash all power for=500ms”.");
     browser.expect("#n0", "no power");
     click_and_expect_status(browser, "#blackout", "", "has no effect");
-    browser.expect("#verdict", "every property holds");
-    click_and_expect_status(browser, "#nosync", "", "No disk syncs");
+    browser.expect("#verdict", "all checks passed");
+    click_and_expect_status(browser, "#nosync", "", "Disk syncs are now off");
     browser.expect("#verdict", "violated");
     browser.expect("#why", "no disk has synced it");
-    browser.expect("#why", "leads without it");
+    browser.expect("#why", "its log lacks the write");
     browser.expect("#logs .lost", "put k a");
 
     click_and_expect_status(browser, "#shrink", "", "Shrunk from");
@@ -151,6 +157,20 @@ fn the_name_of_a_saved_file_is_safe_in_a_shell() {
 }
 
 #[test]
+fn a_failing_run_opens_on_its_failure() {
+    let gallery = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios/gallery");
+    let (_play, mut browser) = Play::open(&[gallery.join("no-sync.ios").to_str().unwrap()]);
+    browser.expect("#n0", "no power");
+    browser.expect("#logs .lost", "put k a");
+    browser.wait("iosDiagram.visible().some(([it, , y]) => it.record.text == 'power lost' && y < canvas.clientHeight)");
+    assert_eq!(browser.run("logs.textContent.includes('capacities')"), false);
+
+    // No write is lost in this run, so the page opens on the violation itself.
+    let (_play, mut browser) = Play::open(&[gallery.join("stale-read.ios").to_str().unwrap()]);
+    browser.wait("iosDiagram.visible().some(([it]) => it.sort == 'violation')");
+}
+
+#[test]
 fn a_run_does_not_open_at_time_zero() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "at 0s pause c0 for=1ms\nat 1s c0 put k a").unwrap();
@@ -170,7 +190,7 @@ fn a_long_run_opens_on_its_overview_and_zooms_in_to_arrows() {
     // The initial page does not include the events of this period, because the number of events per page is limited.
     browser.click("#periods button", "loses power");
     browser.expect("#now", "30.000 s");
-    browser.expect("#leftout", "Arrows cover 29.990 s");
+    browser.expect("#leftout", "from 29.990 s");
     browser.wait("canvas.checkVisibility() && iosDiagram.visible().some(([it]) => it.sort == 'message')");
     browser.click("#above", "");
     (0..8).for_each(|_| browser.click("#closer", ""));

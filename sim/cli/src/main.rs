@@ -59,7 +59,10 @@ use std::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs simulated clusters of the real node against hostile networks, disks and clocks.
+/// Test Ios in simulated clusters: the real code runs on simulated networks, disks and clocks that fail.
+///
+/// A seed determines the cluster, the requests and the faults, so the same seed always gives the same run. Without a
+/// command, `sim` runs one seed (--seed) or a range of seeds (--seeds), and checks every run.
 #[derive(Parser)]
 #[command(name = "sim", version, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 struct Cli {
@@ -71,28 +74,29 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run scenario files; succeeds if each scenario has its expected outcome and every written line had an effect
+    /// Run scenario files, and check that each has its expected outcome and that every line has an effect
     Replay {
-        /// The scenario files to run. With --seed, lines of their plans are allowed to have no effect
+        /// The scenario files to run. With --seed, a line that has no effect is reported but is not an error
         #[arg(required_unless_present = "seed")]
         files: Vec<PathBuf>,
         #[command(flatten)]
         seed: SeedArgs,
     },
-    /// Merge the JSON reports of the shards of a sweep; succeeds if every seed has run and passed
+    /// Merge the JSON reports of the shards of a sweep, and check that every seed has run and passed
     Merge(MergeArgs),
-    /// Show the coverage of JSON reports: the share of seeds in which each oracle checks something, and the coverage
-    /// points, counters and pairs of features that no run reached; succeeds if every oracle has its minimum share and
-    /// everything was reached
+    /// Check the coverage of sweeps, from their JSON reports
+    ///
+    /// Prints the percentage of seeds in which each oracle checked something. Also lists the coverage points, counters
+    /// and pairs of features that no run reached. Fails if an oracle is below its minimum percentage, or if anything
+    /// was never reached.
     Covers {
         /// The JSON reports to read
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Compare the median and the 99th percentile of the failover time with the figures in the repository; succeeds if
-    /// they are close
+    /// Check that the median and the 99th percentile of the failover time are close to the recorded figures
     Failover(FailoverArgs),
-    /// Print the scenario of a seed and its verdict, as a file for `sim replay`
+    /// Print the scenario that a seed generates, with its outcome, as a file for `sim replay`
     Show {
         /// The seed of the scenario
         #[arg(value_parser = parse::seed, required_unless_present = "named_seed")]
@@ -106,7 +110,7 @@ enum Command {
     },
     /// Reduce a failing scenario to the smallest one that fails in the same way
     Shrink(ShrinkArgs),
-    /// Print a timeline of the run of a scenario file or a seed: which lines mattered, what happened, what went wrong
+    /// Print a timeline of the faults, elections and outages in a run. For a failure, also list the lines that cause it
     Explain {
         /// The scenario file
         #[arg(required_unless_present = "seed")]
@@ -115,7 +119,7 @@ enum Command {
         seed: SeedArgs,
         #[command(flatten)]
         period: PeriodArgs,
-        /// Print every single event instead
+        /// Print every event, with its time in microseconds, instead of the timeline
         #[arg(long)]
         events: bool,
     },
@@ -125,10 +129,10 @@ enum Command {
     Diagram(DiagramArgs),
     /// Open a run in the browser and edit it interactively: crash members, drop messages, shrink, save
     Play(play::PlayArgs),
-    /// Insert known bugs into a copy of the source tree; succeeds if the simulator finds each
+    /// Insert known bugs (mutants) into a copy of the source tree, and check that the simulator finds each bug
     #[command(alias = "planted")]
     Mutants(MutantsArgs),
-    /// List the oracles, faults, counters and coverage points
+    /// List the oracles (the properties that runs are checked for), faults, counters and coverage points
     List,
     /// Run seeds for the sweep of another process
     #[command(name = sweep::worker::COMMAND, hide = true)]
@@ -201,13 +205,13 @@ fn with_grouped_help(root: clap::Command) -> clap::Command {
     }
     root.help_template(format!("{template}\n{style}Options:{style:#}\n{{options}}{{after-help}}")).after_help(
         "Try `sim --seed 42`, or `sim explain scenarios/gallery/no-sync.ios`.\n\
-         docs/reference/scenarios.md says how to write a scenario.",
+         docs/reference/scenarios.md explains how to write a scenario.",
     )
 }
 
 fn warn_if_unoptimized() {
     if cfg!(debug_assertions) {
-        eprintln!("sim: this may take long, because the build is not optimized.");
+        eprintln!("sim: this may take a long time, because the build is not optimized.");
         eprintln!("     An optimized build runs about 15 times as fast: cargo run --release -p sim -- ...");
     }
 }
@@ -243,7 +247,7 @@ fn read(file: &Path) -> Result<Scenario, String> {
         Counter::ALL.iter().any(|counter| counter.name() == name) || coverage::all().any(|(known, _)| known == name)
     };
     if let Some((name, _)) = scenario.reaches.iter().find(|(name, _)| !is_known(name)) {
-        let problem = "is no situation and no counter; `sim list` prints their names";
+        let problem = "is neither a coverage point nor a counter; `sim list` prints the valid names";
         return Err(format!("{}: in the line `reaches`, {name} {problem}", file.display()));
     }
     Ok(scenario)
@@ -273,7 +277,7 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
             print(&format!("  but with this seed, a line {line}\n"));
         }
         if mismatch.is_some() {
-            print("  `sim explain` with the same arguments tells what happened\n");
+            print("  to see what happened, run `sim explain` with the same arguments\n");
             code = EXIT_VIOLATION;
         } else if exit_code_of_passed_run(&outcome) == EXIT_INCOMPLETE && code == EXIT_OK {
             code = EXIT_INCOMPLETE;
@@ -319,7 +323,10 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
         if let Some(omitted_period) = explanation.suggested_period {
             let millis = [omitted_period.start / 1_000_000, omitted_period.end.div_ceil(1_000_000)];
             let [from, to] = millis.map(|millis| format!("{}.{:03}s", millis / 1000, millis % 1000));
-            print(&format!("\nDetails of a period: sim explain {} --from {from} --to {to}\n", seed.arguments(file)));
+            print(&format!(
+                "\nTo see the events of a period: sim explain {} --from {from} --to {to}\n",
+                seed.arguments(file)
+            ));
         }
         explanation.outcome
     };
@@ -328,7 +335,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
         return Ok(EXIT_OK);
     };
     if outcome.violation.is_none() {
-        print(&format!("\nNot as the file expects: {mismatch}\n"));
+        print(&format!("\nThe run does not match the scenario file: {mismatch}\n"));
     }
     Ok(EXIT_VIOLATION)
 }
@@ -360,7 +367,7 @@ fn covers(files: &[PathBuf]) -> Result<u8, String> {
         print(&format!("never reached: {name:<24}{}\n", description.trim()));
     }
     if missed.is_empty() {
-        print("every situation and every counter was reached\n");
+        print("every coverage point and every counter was reached\n");
     }
     let mut code = if missed.is_empty() && reaches_floors && covers_all_pairs { EXIT_OK } else { EXIT_VIOLATION };
     for (file, report) in files.iter().zip(&reports) {

@@ -8,7 +8,7 @@ type CounterGroup = (&'static [Counter], &'static str, &'static str);
 const MEMBERS: &[CounterGroup] = &[
     (&[Counter::ProcessCrashes], "crash", "crashes"),
     (&[Counter::PowerLosses], "power loss", "power losses"),
-    (&[Counter::Stops], "orderly stop", "orderly stops"),
+    (&[Counter::Stops], "graceful stop", "graceful stops"),
     (&[Counter::Pauses], "pause", "pauses"),
     (&[Counter::ClocksSkewed, Counter::ClockJumpsForward, Counter::ClockJumpsBackward], "clock error", "clock errors"),
     (&[Counter::Loads], "overload", "overloads"),
@@ -21,8 +21,8 @@ const NETWORK: &[CounterGroup] = &[
         "lost messages",
     ),
     (&[Counter::MessagesDuplicated, Counter::MessagesLate], "duplicate", "duplicates"),
-    (&[Counter::FramesCorrupted], "damaged message", "damaged messages"),
-    (&[Counter::LinksClogged], "clogged link", "clogged links"),
+    (&[Counter::FramesCorrupted], "corrupted message", "corrupted messages"),
+    (&[Counter::LinksClogged], "stalled link", "stalled links"),
 ];
 const DISKS: &[CounterGroup] = &[
     (&[Counter::DiskSlow], "slow operation", "slow operations"),
@@ -43,7 +43,7 @@ const DISKS: &[CounterGroup] = &[
 ];
 const CLUSTER: &[CounterGroup] = &[
     (&[Counter::ViewChanges], "leader elected", "leaders elected"),
-    (&[Counter::Chosen], "batch chosen", "batches chosen"),
+    (&[Counter::Chosen], "log entry committed", "log entries committed"),
     (&[Counter::SnapshotsTaken], "snapshot taken", "snapshots taken"),
     (&[Counter::EntriesRepaired], "record repaired", "records repaired"),
     (&[Counter::ChangesCommitted], "reconfiguration", "reconfigurations"),
@@ -72,12 +72,12 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
     let verdict = outcome.violation.as_ref().map_or("ok".to_owned(), |violation| format!("VIOLATION of {violation}"));
     text += &section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
     let last_hint = match outcome.violation {
-        Some(_) => (format!("sim shrink {arguments}"), "reduces it to a minimal failing scenario"),
+        Some(_) => (format!("sim shrink {arguments}"), "reduces the run to a minimal failing scenario"),
         None => (format!("sim {run_arguments} -v"), "lists every fault and counter"),
     };
     let next = [
-        (format!("sim explain {arguments}"), "tells its faults, leaders and outages"),
-        (format!("sim diagram {arguments}"), "draws it as a web page"),
+        (format!("sim explain {arguments}"), "prints a timeline of the faults, leaders and outages"),
+        (format!("sim diagram {arguments}"), "draws the run as a web page"),
         last_hint,
     ];
     let width = next.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
@@ -109,7 +109,7 @@ pub fn describe_activity(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> 
     if faults.is_empty() {
         let has_minor_faults =
             Counter::ALL.iter().any(|counter| counter.kind() == CounterKind::Fault && count_of(*counter) > 0);
-        faults.push(if has_minor_faults { "only minor ones, which -v lists" } else { "none" }.to_owned());
+        faults.push(if has_minor_faults { "only minor faults, which -v lists" } else { "none" }.to_owned());
     }
     section("faults", &faults)
         + &section("cluster", &[list(CLUSTER, "no leader was elected")])
@@ -122,7 +122,7 @@ fn describe_operations(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> St
     // This includes operations that are still pending when their client crashes or the run ends.
     let unknown = operations.saturating_sub(replied + not_done);
     format!(
-        "{}: {replied} answered, {not_done} not done, {unknown} with an unknown outcome; {}",
+        "{}: {replied} completed, {not_done} failed, {unknown} with an unknown outcome; {}",
         format_count(operations, "operation", "operations"),
         format_count(count_of(Counter::Retries), "retry", "retries")
     )
@@ -137,8 +137,8 @@ fn describe_checks(outcome: &Outcome) -> Vec<String> {
     let is_checked = |oracle| outcome.checks.get(oracle) > 0 && !(is_undecided && oracle == Oracle::Linearizability);
     let named: Vec<&str> =
         PROPERTIES.iter().filter(|(oracle, _)| is_checked(*oracle)).map(|property| property.1).collect();
-    let total = format!("{checks} of {properties} in {}", format_count(outcome.events, "event", "events"));
-    if named.is_empty() { vec![total] } else { vec![format!("{total}, among them whether"), named.join(", ")] }
+    let total = format!("{properties}, with {checks} in {}", format_count(outcome.events, "event", "events"));
+    if named.is_empty() { vec![total] } else { vec![format!("{total}, including:"), named.join(", ")] }
 }
 
 /// Formats a count with its noun, such as "1 crash" or "2 crashes".

@@ -12,7 +12,7 @@ pub fn table(reports: &[Summary]) -> (String, bool) {
     let rarest =
         covered.iter().min().map_or(String::new(), |(runs, name)| format!("; the rarest is {name} ({runs} runs)"));
     let mut text = format!("pairs of features: {} of {} met{rarest}\n", covered.len(), covered.len() + missed.len());
-    text.extend(EXEMPT_PAIRS.iter().map(|(pair, reason)| format!("makes no sense: {pair}, because {reason}\n")));
+    text.extend(EXEMPT_PAIRS.iter().map(|(pair, reason)| format!("excluded: {pair}, because {reason}\n")));
     text.extend(missed.iter().map(|(_, pair)| format!("never met: {pair}\n")));
     (text, missed.is_empty())
 }

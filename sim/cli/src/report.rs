@@ -35,11 +35,12 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
     for (position, line) in scenario.plan.iter().enumerate() {
         // Every line of the plan is listed, even a line that had no effect. The list stays short, because the generated
         // workload is not part of the plan.
-        let status = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
+        let status = if outcome.fired.get(position).copied().unwrap_or(false) { "applied  " } else { "no effect" };
         writeln!(text, "  {status} {line}").expect("writing to a string cannot fail");
     }
     for (position, entry) in scenario.overrides.iter().enumerate() {
-        let status = if outcome.overrides_used.get(position).copied().unwrap_or(false) { "did " } else { "not " };
+        let status =
+            if outcome.overrides_used.get(position).copied().unwrap_or(false) { "applied  " } else { "no effect" };
         writeln!(text, "  {status} {entry}").expect("writing to a string cannot fail");
     }
     write_counts(&mut text, outcome, false).expect("writing to a string cannot fail");
@@ -66,7 +67,7 @@ fn write_header(text: &mut String, name: &str, scenario: &Scenario) -> fmt::Resu
     let cluster = &scenario.cluster;
     writeln!(
         text,
-        "{name}: {} nodes, quorum {}, window {}, {} clients, {} generated operations, seed {}",
+        "{name}: {} members, quorum {}, window {}, {} clients, {} generated operations, seed {}",
         cluster.nodes, cluster.quorum, cluster.window, cluster.clients, scenario.workload.ops, scenario.seed
     )?;
     let settings = scenario.to_string();
@@ -464,12 +465,14 @@ impl Summary {
     fn ineffective_scenario(&self) -> Option<String> {
         let scenario = self.scenario.as_ref()?;
         if self.count(IDLE_RUNS) == self.clusters {
-            return Some("in every run, a line had no effect; `sim explain FILE --seed N` names it".into());
+            return Some("in every run, a line had no effect; `sim explain FILE --seed N` shows which line".into());
         }
         // Another shard may reach what this one does not.
         let is_whole_sweep = self.shard == "0/1";
         let unreached = scenario.reaches.iter().find(|name| !is_reached(std::slice::from_ref(self), name));
-        unreached.filter(|_| is_whole_sweep).map(|name| format!("no run reaches {name}, which the file demands"))
+        unreached
+            .filter(|_| is_whole_sweep)
+            .map(|name| format!("no run reaches {name}, which the line `reaches` requires"))
     }
 
     /// The verdict as text, followed by one line for each thing that the sweep has left unchecked.
@@ -488,7 +491,7 @@ impl Summary {
             lines.extend(self.ineffective_scenario());
         } else if self.scenario.is_some() && idle_runs > 0 {
             lines.push(format!(
-                "in {idle_runs} of {runs} runs, a line had no effect; `sim explain FILE --seed N` names it"
+                "in {idle_runs} of {runs} runs, a line had no effect; `sim explain FILE --seed N` shows which line"
             ));
         }
         let undecided = self.count(Counter::Undecided.name());
@@ -579,7 +582,7 @@ impl Summary {
                 Oracle::ALL.iter().map(|oracle| self.count(&check_counter_name(*oracle))).filter(|count| *count > 0);
             text += &describe_activity(&|counter| self.count(counter.name()), self.operations);
             text += &format!(
-                "checked {} checks of {} properties; -v lists all counters\n",
+                "checked {1} properties, with {0} checks; -v lists all counters\n",
                 checks.clone().sum::<u64>(),
                 checks.count()
             );
@@ -798,7 +801,7 @@ mod tests {
         }
         let report = run("name", &failing, &outcome);
         assert!(
-            report.contains("not  when any leads") && report.contains("VIOLATION of commit at 1002us: seen"),
+            report.contains("no effect when any leads") && report.contains("VIOLATION of commit at 1002us: seen"),
             "{report}"
         );
     }

@@ -36,7 +36,7 @@ pub struct RunArgs {
     /// Simulate the cluster that this seed generates, and summarise the run [default: a random seed]
     #[arg(long, value_name = "N", value_parser = parse::seed, conflicts_with = "seeds")]
     seed: Option<Option<u64>>,
-    /// List every counter, and with --seed every fault
+    /// List every counter. With --seed, also list every fault
     #[arg(short, long, conflicts_with = "json")]
     verbose: bool,
     /// Run this scenario file, with --seed or --seeds replacing the seed in the file. A sweep reports every violation,
@@ -49,13 +49,13 @@ pub struct RunArgs {
     /// The kind of scenario to generate
     #[arg(long, default_value = "mixed", value_parser = profile())]
     profile: Profile,
-    /// Check that the proved model of the protocol allows each run: off, on, or only (turns all other oracles off)
+    /// Check each run against the proved model of the protocol: off, on, or only (which disables all other checks)
     #[arg(long, value_name = "SETTING", value_parser = parse::refinement)]
     refinement: Option<Refinement>,
     /// Number of worker processes [default: number of processors]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
-    /// Run only every M-th seed, starting with the K-th (from 0)
+    /// Divide the seeds into M parts and run only part K, counted from 0. `sim merge` combines the reports
     #[arg(long, value_name = "K/M", value_parser = shard)]
     shard: Option<Shard>,
     /// Stop after this time even if seeds are left, for example 90s, 10m, 2h
@@ -105,7 +105,7 @@ pub fn run(args: &RunArgs) -> Result<u8, String> {
 /// Chooses a random seed. Prints the seed before the run starts, so that even a run that hangs can be repeated.
 fn generate_seed() -> u64 {
     let seed = RandomState::new().hash_one(0) % RANDOM_SEEDS;
-    eprintln!("sim: drew --seed {seed}");
+    eprintln!("sim: using --seed {seed}");
     seed
 }
 

@@ -30,7 +30,7 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
         crate::warn_if_unoptimized();
     }
     let shrunk = shrink(&scenario, args.budget, &mut workloads::new_world())
-        .ok_or_else(|| format!("{name} violates nothing: there is nothing to shrink"))?;
+        .ok_or_else(|| format!("{name} violates nothing, so there is no failure to shrink"))?;
     eprint!("{}", describe(&shrunk));
     // A comment in the shrunk scenario names the original file. The directory is left out, because it would mean
     // nothing to later readers.
@@ -70,7 +70,7 @@ fn describe(shrunk: &Shrunk) -> String {
         before.lines, before.words, after.lines, after.words
     );
     if *is_budget_exhausted {
-        text += "the budget ran out before the last step; raise it with --budget N\n";
+        text += "the budget ran out, so a smaller scenario may exist; to search further, raise --budget\n";
     }
     for oracle in other_violations.keys() {
         text += &format!("also found: a violation of {oracle}\n");

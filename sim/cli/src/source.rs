@@ -26,10 +26,10 @@ pub struct SeedArgs {
 /// The options that select a part of a run.
 #[derive(Args)]
 pub struct PeriodArgs {
-    /// Show the details from this time of the run on, for example 600ms or 1.5s
+    /// Show the events from this point in simulated time, for example 600ms or 1.5s
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     from: Option<u64>,
-    /// Show the details up to this time of the run
+    /// Show the events up to this point in simulated time
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     to: Option<u64>,
 }

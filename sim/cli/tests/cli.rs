@@ -109,7 +109,8 @@ fn unusable_input_is_rejected_with_exit_2() {
 fn an_unknown_coverage_point_is_rejected_and_a_missed_one_is_explained() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    for (name, code, expected) in [("transfer", 2, "transfer is no situation"), ("transfers", 1, "not reach transfers")]
+    for (name, code, expected) in
+        [("transfer", 2, "transfer is neither a coverage point"), ("transfers", 1, "not reach transfers")]
     {
         std::fs::write(dir.join("a.ios"), format!("c0 put k a\nreaches {name}\n")).unwrap();
         assert_sim_prints(dir, &["replay", "a.ios"], code, expected);
@@ -166,7 +167,7 @@ fn coverage_points_that_no_report_has_reached_are_listed() {
     }
     all["counters"]["undecided"] = 0.into();
     std::fs::write(dir.join("all.json"), all.to_string()).unwrap();
-    assert_sim_prints(dir, &["covers", "all.json"], 0, "every situation and every counter was reached");
+    assert_sim_prints(dir, &["covers", "all.json"], 0, "every coverage point and every counter was reached");
     let mut cut_short = all.clone();
     cut_short["seeds"] = "0..41".into();
     std::fs::write(dir.join("short.json"), cut_short.to_string()).unwrap();
@@ -249,7 +250,7 @@ fn overview_is_short_and_its_suggested_commands_work() {
     for extra in [&[][..], &["--profile", "calm"], &["--scenario", "good.ios"]] {
         let text = assert_sim_prints(dir, &[&["--seed", "42"], extra].concat(), 0, "verdict ok");
         assert!(text.lines().count() <= 12 && text.lines().all(|line| line.len() <= 120), "{text}");
-        for part in ["faults", "elected", "answered", "the history is linearizable"] {
+        for part in ["faults", "elected", "completed", "the history is linearizable"] {
             assert!(text.contains(part), "{part} is missing:\n{text}");
         }
         let suggested = text.lines().filter_map(|line| line.split_once(" sim ")?.1.split('#').next());
@@ -419,7 +420,7 @@ fn a_seed_is_generated_and_repeats_its_run() {
     let run = |seed: &[&str]| sim(dir.path(), &[&["--scenario", "a.ios"], seed].concat());
     let seeds = [&[][..], &["--seed"], &["--seed"]].map(|seed| {
         let first_run = run(seed);
-        let seed = String::from_utf8(first_run.stderr).unwrap().replace("sim: drew --seed ", "");
+        let seed = String::from_utf8(first_run.stderr).unwrap().replace("sim: using --seed ", "");
         assert!(first_run.status.success() && first_run.stdout == run(&["--seed", seed.trim()]).stdout, "{seed}");
         seed
     });
@@ -523,7 +524,7 @@ fn a_rehearsal_prints_the_waits_and_the_latencies_in_each_zone() {
     };
     assert!(are_near(&times("at first"), &[33, 63, 103]), "{text}");
     assert!(times("lose east")[0] < 250 && are_near(&times("lose east")[1..], &[71, 141]), "{text}");
-    assert!((400..3000).contains(&times("lose west")[0]) && text.matches("goes on").count() == 3, "{text}");
+    assert!((400..3000).contains(&times("lose west")[0]) && text.matches("stays available").count() == 3, "{text}");
     assert!(are_near(&times("lose zone-rest")[1..], &[33, 63]) && times("west returns")[0] < 1000, "{text}");
 }
 
@@ -533,7 +534,8 @@ fn a_rehearsal_reports_an_outage_when_the_quorum_is_lost() {
     let text = "zones east=n0,n1,c0 west=n2,c1\nround-trips east/west=40ms\nsyncs east=20ms\nnetwork delay=10us\n\
                 client-network delay=10us\nworkload ops=100 reads=0% think=200ms\nat 3s crash east power for=2s\n";
     std::fs::write(dir.path().join("stop.ios"), text).unwrap();
-    let report = assert_sim_prints(dir.path(), &["replay", "stop.ios"], 0, "lose east     stops: no write is done in ");
+    let report =
+        assert_sim_prints(dir.path(), &["replay", "stop.ios"], 0, "lose east     unavailable: no write completes in ");
     assert!(report.contains("a write takes 20 ms in east, 60 ms in west"), "{report}");
     assert!(report.contains("east returns  longest wait "), "{report}");
 }

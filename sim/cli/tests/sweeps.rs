@@ -160,6 +160,14 @@ fn a_merge_succeeds_only_with_every_seed_of_one_sweep() {
 }
 
 #[test]
+fn only_a_divided_sweep_mentions_its_shard() {
+    let sandbox = Sandbox::new();
+    let whole = sandbox.expect("--scenario good.ios --seeds 0..2", 0, "verdict ok");
+    assert!(!whole.contains("shard"), "{whole}");
+    sandbox.expect("--scenario good.ios --seeds 0..2 --shard 1/2", 0, "shard 1/2");
+}
+
+#[test]
 fn reports_of_different_binaries_are_not_combined() {
     let sandbox = Sandbox::new();
     // Another process writes the copy, because a file that this process has open for writing cannot be executed.

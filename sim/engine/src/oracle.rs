@@ -39,14 +39,14 @@ oracles! {
     /// A node's promises never decrease, even across restarts, and each promise is durable before any message that
     /// relies on it is sent.
     Promise = "promise", "A vote is durable before it is sent, and is never taken back.",
-    Acceptance = "acceptance", "A member accepts nothing from a view below the one it has voted for.",
+    Acceptance = "acceptance", "A member accepts no entry from a view below its latest vote.",
     Durability = "durability", "An entry is on disk before it is acknowledged.",
     /// Every durable entry is recovered after a restart and reported in every promise, if only as an entry with
     /// unknown content. A cluster rebuilt from the disks of a phase 1 quorum has every chosen batch.
     Recovery = "recovery", "A restart finds every durable entry.",
     Agreement = "agreement", "A later leader never replaces a chosen entry.",
     /// A batch that a node treats as committed was really chosen, judging by the durable acceptances.
-    Commit = "commit", "What a member commits is really on the disks of a quorum.",
+    Commit = "commit", "Every entry that a member commits is on the disks of a quorum.",
     Floor = "floor", "Every index up to a commit index is chosen.",
     /// A view is led only by its owner, in a single incarnation, and only with the promises of a phase 1 quorum.
     /// A candidacy follows a pre-vote or a handover, unless a leader renews its view. A leader steps down before it
@@ -64,13 +64,13 @@ oracles! {
     /// arrived. The node must be one of these: a leader that a phase 2 quorum confirmed after the read arrived; a
     /// leader with a lease, while no phase 1 quorum has promised a higher view; or, for a quorum read, a member that
     /// has learned where the logs of a phase 1 quorum end. A member honours the leases that it has granted.
-    Read = "read", "A linearizable read sees all that was executed before it.",
+    Read = "read", "A linearizable read sees every write that was executed before the read began.",
     /// A request of a session takes effect once, and every reply to it carries the result of that execution. A closed
     /// session stays closed.
     Once = "once", "A repeated request takes effect once.",
     /// Log time never decreases, and never runs further ahead of real time than clock drift allows. It stands still
     /// while nothing can be committed.
-    LogTime = "log-time", "The time in the log neither goes back nor runs ahead.",
+    LogTime = "log-time", "The timestamps in the log never go back, and never run ahead of real time.",
     Bounds = "bounds", "Queues, batches and chunks stay within their limits.",
     /// The proved model (`docs/internals/protocol.md`) allows this run: each step of a member is an action whose guards
     /// hold.
@@ -83,7 +83,7 @@ oracles! {
     /// A lock, an election or a semaphore never has more holders than it allows. A lease lasts at least as long as its
     /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
     /// order.
-    Lock = "lock", "A lock has one holder, and no write of an earlier holder comes late.",
+    Lock = "lock", "A lock has one holder, and a former holder cannot write after the next one.",
     /// The TTL is measured in real time, from when a member first knew that the grant or refresh was committed.
     Lease = "lease", "A lease or a session lasts for its full TTL after its refresh is committed.",
     /// An undo writes only the earlier state of the keys that it reverts, never overwrites a newer change, and reports
@@ -91,14 +91,14 @@ oracles! {
     Undo = "undo", "An undo restores the earlier state, and overwrites no newer change.",
     /// The store agrees with a naive model that executes the same log. The oracle compares every reply, every rejection
     /// due to the quota or to an alarm, and the state of every member.
-    Model = "model", "The store agrees with a naive model.",
+    Model = "model", "The store behaves like a simple reference implementation.",
     /// Nothing is executed, read or delivered unless the caller has the permission at that point of the log, and a
     /// caller that has the permission is never denied. A session and an empty lease serve only their owner, and a token
     /// is valid at every member.
-    Permissions = "rights", "Callers can do exactly what their rights allow.",
+    Permissions = "rights", "Users can do exactly what their permissions allow.",
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
-    Linearizability = "linearizability", "A single store could have given all answers that the clients got.",
+    Linearizability = "linearizability", "A single store could have given all replies that the clients received.",
     /// A reply through the gateway is what etcd's API specifies for the revision in its header. Unless the call is
     /// serializable, that revision is not older than the revision at the start of the call. A call fails only with an
     /// error that the state of the cluster justifies.
@@ -108,13 +108,13 @@ oracles! {
     Client = "client", "A client keeps its deadlines, and backs off after a failure.",
     /// `Layout::impact_of_losing` correctly predicts whether the cluster stays available without the zone, and whether
     /// a recovery from the other disks keeps every write.
-    Survival = "survival", "The loss of a zone does what `ios quorum` says.",
+    Survival = "survival", "The loss of a zone has the effect that `ios quorum` predicts.",
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
-    Availability = "availability", "A healthy quorum has a leader and answers, whatever the others do.",
+    Availability = "availability", "A healthy quorum has a leader and serves requests, whatever the other members do.",
     /// A reader starts no election. A leader hands over on its own initiative only to a member with a better role, and
     /// waits before it tries the same member again.
-    Roles = "roles", "After a calm period the best ready role leads, and handovers are bounded.",
+    Roles = "roles", "Without faults, the ready member with the best role leads, after few leadership transfers.",
     /// Within one or two election timeouts, a waiting client learns of the event that it awaits. This applies to a
     /// watch, a waiter that is next in line for a lock, an election or a semaphore, an observer of an election, the
     /// users of an expired lease, and an operator who has requested a configuration change.
@@ -122,7 +122,7 @@ oracles! {
     Liveness = "liveness", "After the faults have ended, all work finishes.",
     /// Load alone never causes an election, and never makes a session or lease expire while its owner refreshes it.
     /// With or without load, a member that hears its leader neither starts nor supports an election.
-    Stability = "stability", "Load alone causes no election, and ends no lease.",
+    Stability = "stability", "Load alone causes no election, and makes no lease expire.",
     /// Under steady overload, at least half of the bottleneck's capacity goes to writes that are executed in time.
     Goodput = "goodput", "Under overload, half of the capacity does useful work.",
     /// After an overload or a fault, service returns to normal within a small multiple of the time needed to clear the
@@ -139,15 +139,16 @@ oracles! {
     /// the old cluster, and rejects the sessions, leases and watches of the old cluster.
     Restore = "restore", "A restored backup has the state of its cluster.",
     /// Once a change is reported as done, the cluster no longer needs any disk that the change has removed.
-    Change = "change", "A refused change of the configuration has no effect, and none is reported as done too early.",
+    Change = "change", "A rejected configuration change has no effect, and no change is reported as done too early.",
     Divergence = "divergence", "A member is told to stop only if a majority contradicts its state.",
     /// A member that runs on a copy of a data directory stops if the original responds, or if a peer has evidence of
     /// state that the copy has lost. No other member stops, and no acknowledged write is lost. If a copy forks the log,
     /// reads agree again once the two parts of the cluster can reach each other.
-    Copies = "copies", "A copy of a disk stops when it can be told from the original.",
+    Copies = "copies", "A member on a copied data directory stops as soon as the copy can be detected.",
     /// Checked in scenarios with the directive `lifecycle`. See `world/fleet/guarantees.rs` and `rules.rs` beside it.
-    Lifecycle = "lifecycle", "No write is lost without a warning, and clusters stop each other only by the rules.",
-    Scrub = "scrub", "A running member finds and repairs its damaged files.",
+    Lifecycle = "lifecycle", "No recovery loses a write without a warning, and no cluster is quarantined without \
+                              cause.",
+    Scrub = "scrub", "A running member finds and repairs its corrupted files.",
     /// With lazy seals, the second copy of a record's header is durable within five times `seal_idle` plus a few syncs.
     Seal = "seal", "Corruption of a record is detectable soon after it is written.",
     /// The oracle compares the snapshots of the members' stores byte by byte, and does not rely on the state hash. A

@@ -479,7 +479,9 @@ pub fn expectation_mismatch(scenario: &Scenario, outcome: &Outcome) -> Option<St
     match (&scenario.expect, &outcome.violation) {
         (Expect::Ok, None) => scenario.reaches.iter().find_map(|(name, least)| match outcome.count_of(name) {
             0 => Some(format!("the run does not reach {name}; `sim list` prints the known names")),
-            count => (count < *least).then(|| format!("the run reaches {name}={count}, and not {least}")),
+            count => {
+                (count < *least).then(|| format!("the run reaches only {name}={count}, but the file requires {least}"))
+            }
         }),
         (Expect::Violation(oracle), Some(violation)) if *oracle == violation.oracle => None,
         (expect, None) => Some(format!("expected {expect}, but nothing was violated")),
@@ -497,7 +499,7 @@ pub fn first_ineffective_line(scenario: &Scenario, outcome: &Outcome) -> Option<
     let overrides = scenario.overrides.iter().zip(&outcome.overrides_used).filter(|(_, used)| !**used);
     let lines = lines.map(|((position, line), _)| match outcome.skipped.get(&position) {
         Some(reason) => format!("had no effect: {line} ({reason})"),
-        None => format!("never happened: {line} (the run ended before its turn)"),
+        None => format!("never happened: {line} (the run ended before the line was triggered)"),
     });
     lines.chain(overrides.map(|(entry, _)| format!("had no effect: {entry}"))).next()
 }

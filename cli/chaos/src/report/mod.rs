@@ -79,7 +79,7 @@ pub fn check_history(history: &History) -> Result<String, String> {
         Verdict::Ok { layer, .. } => Ok(format!("{operations} operations are linearizable, by {layer}")),
         Verdict::Illegal(illegal) => Err(format!("the history is not linearizable: {}", illegal.describe(history))),
         Verdict::Unknown { reason } => {
-            Err(format!("it cannot be decided whether the history is linearizable: {reason}"))
+            Err(format!("the checker cannot decide whether the history is linearizable: {reason}"))
         }
     }
 }
@@ -131,16 +131,17 @@ impl Report {
         };
         let rows: Vec<Vec<String>> = self.faults.iter().map(row).collect();
         let OutcomeCounts { done, done_through_etcd, not_done, unknown } = self.counts;
-        let gap_cause = self.longest_gap_cause().map_or(String::new(), |fault| format!(", at {fault}"));
+        let gap_cause = self.longest_gap_cause().map_or(String::new(), |fault| format!(", during the fault {fault}"));
         let LockAndLeaseCounts { lock_holds, rejected_writes, leases } = self.locks_and_leases;
-        let mut text = format_table(&["FAULT", "TRIED", "TOOK EFFECT", "LAST"], &rows);
+        let mut text = format_table(&["FAULT", "TRIED", "TOOK EFFECT", "LAST OUTCOME"], &rows);
         text += &format!(
-            "\n{} members, {} faults in {}, seed {}\noperations: {done} done, {not_done} not done, {unknown} unknown\n\
-             operations done through etcd's protocol: {done_through_etcd}\n\
-             longest time without an answer: {}{gap_cause}; longest recovery after a fault: {}\n\
+            "\n{} members, {} faults in {}, seed {}\noperations: {done} completed, {not_done} failed, {unknown} with \
+             an unknown outcome\n\
+             operations completed through the etcd API: {done_through_etcd}\n\
+             longest time without a reply: {}{gap_cause}; longest recovery after a fault: {}\n\
              write-once keys whose put was acknowledged: {}\n\
              changes that every watch received: {}\n\
-             locks taken: {lock_holds}; writes under a released lock, all refused: {rejected_writes}; \
+             locks taken: {lock_holds}; writes under a released lock, all rejected: {rejected_writes}; \
              leases: {leases}\n\
              history: {}\n",
             self.nodes,
@@ -156,7 +157,7 @@ impl Report {
         text.extend(self.soak.iter().map(|soak| format!("\n{}", soak.to_text())));
         text += &match &self.verdict {
             RunVerdict::Ok => "verdict: ok\n".to_owned(),
-            RunVerdict::Stopped => "verdict: ok as far as it went; stopped early\n".to_owned(),
+            RunVerdict::Stopped => "verdict: stopped early; all checks so far have passed\n".to_owned(),
             RunVerdict::Incomplete(reason) => format!("verdict: faults without effect: {reason}\n"),
             RunVerdict::Violation(reason) => format!("verdict: VIOLATION: {reason}\n"),
         };

@@ -37,19 +37,19 @@ fn example_report() -> Report {
 #[test]
 fn a_report_counts_effective_faults_and_lists_the_others() {
     expect![[r#"
-        FAULT       TRIED  TOOK EFFECT  LAST
+        FAULT       TRIED  TOOK EFFECT  LAST OUTCOME
         kill        1      1            n0 was down
         slow        1      0            nothing was sent
         clock-jump  0      0            there is no library
         flip        0      0            not reached
 
         3 members, 2 faults in 61.0 s, seed 7
-        operations: 900 done, 2 not done, 3 unknown
-        operations done through etcd's protocol: 440
-        longest time without an answer: 1.2 s, at kill; longest recovery after a fault: 0.5 s
+        operations: 900 completed, 2 failed, 3 with an unknown outcome
+        operations completed through the etcd API: 440
+        longest time without a reply: 1.2 s, during the fault kill; longest recovery after a fault: 0.5 s
         write-once keys whose put was acknowledged: 45
         changes that every watch received: 900
-        locks taken: 80; writes under a released lock, all refused: 70; leases: 60
+        locks taken: 80; writes under a released lock, all rejected: 70; leases: 60
         history: 905 operations are linearizable, by revision
         verdict: ok
     "#]]

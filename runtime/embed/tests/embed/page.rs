@@ -231,8 +231,8 @@ fn scenarios_have_typed_commands_and_replies() {
     let text = block("expect \"Ok");
     assert_eq!(simulation.run(&text.parse().unwrap()).violation, None);
     for (right, wrong, error) in [
-        ("Ok 70", "Ok 71", "the answer is \"Ok 70\""),
-        ("130", "131", "the answer is \"130\""),
+        ("Ok 70", "Ok 71", "the reply is \"Ok 70\""),
+        ("130", "131", "the reply is \"130\""),
         ("Transfer", "Steal", "unknown variant `Steal`"),
         ("amount=", "sum=1 amount=", "unknown field `sum`"),
     ] {

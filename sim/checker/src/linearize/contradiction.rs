@@ -163,9 +163,9 @@ impl<'h> Reduction<'h> {
         let (shrunk, operations) = self.build(&self.inclusions);
         let unknown_count = self.inclusions.iter().filter(|inclusion| **inclusion == Inclusion::Unknown).count();
         let conclusion = match naive::order_within(&shrunk, STATES_MAX) {
-            Err(naive::OrderError::Illegal(_)) => "no order of these operations explains their answers",
+            Err(naive::OrderError::Illegal(_)) => "no order of these operations explains their replies",
             Err(naive::OrderError::Undecided(_)) => {
-                "no order of these operations explains their answers, according to the search alone"
+                "no order of these operations explains their replies, according to the search alone"
             }
             Ok(order) => panic!("a search found no order, yet there is {order:?} of\n{shrunk}"),
         };

@@ -34,7 +34,7 @@ pub struct PlayArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     seed: SeedArgs,
-    /// The port on 127.0.0.1 [default: any free one]
+    /// The port on 127.0.0.1 [default: any free port]
     #[arg(long)]
     port: Option<u16>,
     #[command(flatten)]
@@ -79,8 +79,11 @@ pub fn run(args: &PlayArgs) -> Result<(), String> {
     };
     let port = args.port.unwrap_or(0);
     let server = Server::bind(port, html(&json!({"name": name, "scenario": text})), &post)
-        .map_err(|error| format!("cannot listen on port {port}: {error}. Without --port, a free one is taken"))?;
-    print(&format!("Open {}\nSave writes new files into the current directory. Ctrl-C stops.\n", server.url));
+        .map_err(|error| format!("cannot listen on port {port}: {error}. Omit --port to use any free port"))?;
+    print(&format!(
+        "Open {}\nThe button Save writes new files into the current directory. Press Ctrl-C to stop.\n",
+        server.url
+    ));
     server.serve();
     Ok(())
 }

@@ -88,7 +88,9 @@ impl Workers {
                 format!("stopped at {megabytes} MB of memory. Shorten the scenario, or raise --megabytes.")
             }
             Some(Signal::KILL) => "stopped by a run in another tab, or by the system.".to_string(),
-            _ => format!("the simulator ended with {status}. Its terminal says why."),
+            _ => {
+                format!("the simulator ended with {status}. See the terminal in which `sim play` runs for the reason.")
+            }
         }))
     }
 }
@@ -125,7 +127,7 @@ pub fn run_worker(job: Job, from: u64, limits: Limits) -> io::Result<String> {
             "lines": [shrunk.original_size.lines, shrunk.size.lines],
             "is_finished": !shrunk.is_budget_exhausted,
         }),
-        None => json!({"error": "This run violates nothing, so there is nothing to shrink."}),
+        None => json!({"error": "This run passes all checks, so there is no failure to shrink."}),
     };
     Ok(response.to_string())
 }

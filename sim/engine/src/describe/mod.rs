@@ -50,7 +50,51 @@ pub fn with_short_indexes(text: &str) -> String {
     })
 }
 
-fn replace_words(text: &str, replace: impl Fn(&str) -> Option<String>) -> String {
+/// Replaces the digests of batches and the hashes of states with letters. A reader only needs to see which of them are
+/// equal, and that is hard with 16 hexadecimal digits.
+#[derive(Default)]
+pub struct DigestLetters {
+    /// The digests in the order of their first occurrence.
+    seen: Vec<String>,
+}
+
+impl DigestLetters {
+    /// Writes the first digest as `A`, the second as `B`, and the 27th as `AA`. Quoted text is a client's data, and is
+    /// left unchanged.
+    pub fn replace(&mut self, text: &str) -> String {
+        let mut parts: Vec<String> = text.split('"').map(str::to_string).collect();
+        for unquoted in parts.iter_mut().step_by(2) {
+            *unquoted = replace_words(unquoted, |word| is_digest(word).then(|| self.letters_for(word)));
+        }
+        parts.join("\"")
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.seen.is_empty()
+    }
+
+    fn letters_for(&mut self, digest: &str) -> String {
+        let position = self.seen.iter().position(|seen| seen == digest).unwrap_or(self.seen.len());
+        if position == self.seen.len() {
+            self.seen.push(digest.to_string());
+        }
+        char::from(b'A' + (position % 26) as u8).to_string().repeat(position / 26 + 1)
+    }
+}
+
+/// A word of 16 decimal digits does not count, because it is far more likely to be a revision or a timestamp.
+fn is_digest(word: &str) -> bool {
+    word.len() == 16
+        && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+        && word.bytes().any(|byte| byte.is_ascii_lowercase())
+}
+
+/// Prepares the text of a violation for a reader: with short indexes, and with letters instead of digests.
+pub fn readable_violation(text: &str) -> String {
+    DigestLetters::default().replace(&with_short_indexes(text))
+}
+
+fn replace_words(text: &str, mut replace: impl FnMut(&str) -> Option<String>) -> String {
     let is_separator = |character: char| !character.is_ascii_alphanumeric();
     let mut result = String::with_capacity(text.len());
     for part in text.split_inclusive(is_separator) {

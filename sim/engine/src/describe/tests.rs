@@ -15,6 +15,13 @@ fn a_request_of_the_store_reads_as_it_was_typed() {
 }
 
 #[test]
+fn equal_digests_get_the_same_letter_and_data_is_unchanged() {
+    assert_eq!(readable_violation("bcf517b3f5971e59, da6a4b10f1270dca[2], bcf517b3f5971e59"), "A, B[2], A");
+    let data = "the value \"bcf517b3f5971e59\" at revision 1796103783579649";
+    assert_eq!(readable_violation(data), data);
+}
+
+#[test]
 fn times_and_indexes_have_few_digits() {
     assert_eq!(with_short_durations("by 169202831ns for=6800us, 1600ms"), "by 169ms for=6.8ms, 1600ms");
     assert_eq!(with_short_indexes("7, 4294967297..=4294967301 1796103783579649"), "7, 1:1..=1:5 1796103783579649");

@@ -10,7 +10,7 @@ use super::{
     text::Commentary,
 };
 use crate::{
-    describe::{duration, with_short_durations, with_short_indexes},
+    describe::{duration, readable_violation, with_short_durations, with_short_indexes},
     explanation::{Overview, RunHistory},
     outcome::{Outcome, expectation_mismatch},
     scenario::{Action, Endpoint, MessageKind, Scenario, faults::Component},
@@ -505,7 +505,7 @@ impl Builder {
                 self.add_mark(at, lane, "plan", 1, self.latest_action.clone());
             }
             TraceEvent::NoEffect { .. } => {
-                self.add_mark(at, None, "in vain", 2, format!("{}: changes nothing", self.latest_action))
+                self.add_mark(at, None, "in vain", 2, format!("{}: no effect", self.latest_action))
             }
             TraceEvent::CutOff { block, links } | TraceEvent::Clogged { block, links } => {
                 let links = links.iter().map(|(from, to)| (self.lane(*from), self.lane(*to))).collect();
@@ -616,7 +616,7 @@ fn verdict(scenario: &Scenario, outcome: &Outcome) -> Verdict {
     let violation = outcome.violation.as_ref();
     Verdict {
         ok: violation.is_none(),
-        text: violation.map_or("every property holds".to_string(), |violation| with_short_indexes(&violation.text)),
+        text: violation.map_or("all checks passed".to_string(), |violation| readable_violation(&violation.text)),
         oracle: violation.map(|violation| violation.oracle.name()),
         time: violation.map(|violation| violation.time.0),
         expected: expectation_mismatch(scenario, outcome),

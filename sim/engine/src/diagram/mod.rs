@@ -77,8 +77,9 @@ pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, w
             write.status = WriteStatus::Cached;
         }
     }
-    let is_long = total > window.events_max || diagram.verdict.ok && !is_short(scenario, &diagram.story);
-    diagram.opens_on_overview = is_long && window.from == 0;
+    let is_long = total > window.events_max || !is_short(scenario, &diagram.story);
+    // A failing run opens on its failure instead.
+    diagram.opens_on_overview = is_long && diagram.verdict.ok && window.from == 0;
     trim_to_shown(&mut diagram, window, total);
     (diagram, outcome)
 }
@@ -97,8 +98,8 @@ fn trim_to_shown(diagram: &mut Diagram, window: Window, total: usize) {
             "only this period was asked for".to_string()
         };
         diagram.left_out = Some(format!(
-            "Arrows cover {} to {} of {}; {omitted} of {total} events are left out: {reason}. \
-             `sim diagram` has --from, --to and --most.",
+            "The diagram covers the time from {} to {}, and the run ends at {}. {omitted} of {total} events are left \
+             out: {reason}. To see other events, run `sim diagram` with --from, --to or --most.",
             format_time(from),
             format_time(to),
             format_time(diagram.ended)

@@ -88,13 +88,13 @@ function stepsOfLoss() {
   const steps = [
     [
       at,
-      `${laneName(member)} commits it at index ${indexName(index)}. ` +
+      `${laneName(member)} commits the write at index ${indexName(index)}. ` +
         `It is in the log of ${listOf(holdersAtCommit)}` +
         (holdersAtCommit.length < memberNames().length ? " only" : "") +
         (durable.length === holdersAtCommit.length
           ? "."
           : durable.length
-            ? `, and synced by ${listOf(durable)}.`
+            ? `, and was synced to disk by ${listOf(durable)}.`
             : ", but no disk has synced it."),
     ],
   ];
@@ -105,7 +105,8 @@ function stepsOfLoss() {
       at <= operation.to &&
       requestsOf(batch).includes(operation.asked),
   );
-  if (acknowledged) steps.push([acknowledged.to, `${laneName(acknowledged.lane)} is told: ${acknowledged.answer}.`]);
+  if (acknowledged)
+    steps.push([acknowledged.to, `Client ${laneName(acknowledged.lane)} gets the reply “${acknowledged.answer}”.`]);
   for (const time of new Set(losses.map((change) => change.at))) {
     const losers = losses.filter((change) => change.at === time);
     const loserNames = listOf(losers.map((change) => change.member));
@@ -114,9 +115,9 @@ function stepsOfLoss() {
     steps.push([
       time,
       (isOff && !losers[0].durable
-        ? `The power fails at ${loserNames}, and what is not synced is gone. `
-        : `It is gone from the disk of ${loserNames}. `) +
-        (left.length ? `It remains at ${listOf(left)}.` : "No copy is left."),
+        ? `The power fails at ${loserNames}, which erases the unsynced write. `
+        : `The write disappears from the disk of ${loserNames}. `) +
+        (left.length ? `A copy remains at ${listOf(left)}.` : "No copy is left."),
     ]);
   }
   if (election) {
@@ -131,11 +132,11 @@ function stepsOfLoss() {
       .concat(election.lane);
     steps.push([
       election.at,
-      `${laneName(election.lane)} is elected by ${listOf(voters)}, and leads without it.` +
+      `${laneName(election.lane)} is elected by ${listOf(voters)}, and its log lacks the write.` +
         (voters.some((voter) => holdersAtCommit.includes(voter)) ? "" : " The two quorums have no member in common."),
     ]);
   }
-  if (rival) steps.push([rival.at, `${laneName(rival.member)} commits “${batchLabel(rival.batch)}” in its place.`]);
+  if (rival) steps.push([rival.at, `${laneName(rival.member)} commits “${batchLabel(rival.batch)}” instead.`]);
   return steps.sort((a, b) => a[0] - b[0]);
 }
 
@@ -162,11 +163,11 @@ function setUpStory() {
     sentence(explanation, time, text, "violated");
   }
   story.replaceChildren();
-  const last = { at: data.ended, text: ok ? "The run ends. Every property holds." : `Violated: ${oracle}.` };
+  const last = { at: data.ended, text: ok ? "The run ends. All checks passed." : `The check “${oracle}” fails.` };
   storyRows = [...data.story, ...(END === data.ended ? [last] : [])].flatMap(({ at, text, is_summary }) => {
     const type = is_summary ? "summary" : { "> ": "written", "+ ": "added" }[text.slice(0, 2)];
     const row = sentence(story, at, text.replace(/^[>+] /, ""), type);
-    if (type === "added") row.title = "The simulator adds this to the scenario";
+    if (type === "added") row.title = "This step is not in the scenario. The simulator adds it to test recovery";
     return is_summary ? [] : [[at, row]];
   });
 }
@@ -207,9 +208,9 @@ function setUpMoment() {
   byId("cluster").hidden = data.timeline.changes.length === 0;
   for (const id of ["members", "stores"]) byId(id).replaceChildren();
   element("div", "log index", byId("members"), "heading");
-  element("div", "first committed", byId("members"), "heading");
+  element("div", "first committed batch", byId("members"), "heading");
   element("div", "", byId("stores"));
-  element("div", "keys", byId("stores"), "heading");
+  element("div", "keys in the store", byId("stores"), "heading");
   memberRows = memberNames().map((name) => {
     const row = element("div", "", byId("members"));
     row.id = name;
@@ -230,6 +231,7 @@ function batchCell(parent, index, entry, type) {
     select({ sort: "batch", record, lanes: [] });
   });
   cell.className = "entry " + type;
+  cell.classList.toggle("internal", !requestsOf(entry.batch).some(isRequest));
   cell.title = `${batchLabel(entry.batch)}: ${type}`;
   const view = data.views.indexOf(entry.view ?? firstCommits.get(index)?.view);
   if (view >= 0) cell.style.setProperty("--view", viewColour(view));

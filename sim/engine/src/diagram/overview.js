@@ -9,7 +9,7 @@ const BAR_WIDTH = 6;
 /// most `CLICKED_RANGE_MAX`.
 const RANGE_MIN = 2e8;
 const CLICKED_RANGE_MAX = 3e10;
-const HINT = "Click or scroll to zoom in, down to single messages. Point at a fault to read it.";
+const HINT = "Click or scroll to zoom in, down to single messages. Hover over a fault for its details.";
 const OVERVIEW_KEYS = {
   "+": ["zoom", () => zoomChart(2)],
   "=": ["zoom", () => zoomChart(2)],
@@ -44,7 +44,7 @@ async function showArrows(time) {
     const from = Math.max(Math.floor(time / 1e6) - 10, 1);
     if (!isLive) {
       openOverview();
-      byId("pointed").textContent = `This file has no arrows there. Use sim diagram --from ${from}ms, or sim play.`;
+      byId("pointed").textContent = `This file omits that time. Use sim diagram --from ${from}ms, or sim play.`;
       return;
     }
     if (!(await run(editor.value, time, "", from * 1e6))) return;
@@ -178,7 +178,7 @@ function drawAnswers(top, bottom) {
   const most = Math.max(...bars.map(sum), 1);
   bars.forEach((bar, number) => {
     const from = range[0] + number * step;
-    const text = `${bar[0]} answered, ${bar[1]} not done, ${bar[2]} unknown`;
+    const text = `${bar[0]} completed, ${bar[1]} failed, ${bar[2]} with an unknown outcome`;
     let y = bottom;
     [colour.good, colour.bad, colour.pause].forEach((fill, ending) => {
       const size = Math.max((bar[ending] / sum(bar)) * Math.sqrt(sum(bar) / most) * (bottom - top), 2);
@@ -219,7 +219,7 @@ function drawOverview() {
   chartText("outages", 12, 40, colour.ink, BOLD);
   for (const { start: from, end: to } of data.overview.outages) {
     const fill = from ? colour.bad : colour.quiet;
-    const text = from ? "outage" : "start";
+    const text = from ? "outage" : "startup";
     const length = lengthText(to - from);
     chartBox({ from, to }, 26, bottom - 26, fill + "14");
     chartBox({ from, to, text }, 26, 20, fill, [`${text} ${length}`, length]);
@@ -248,8 +248,8 @@ function drawOverview() {
   });
   drawAnswers(below + 20, bottom);
   drawChartLegend(bottom + 20, {
-    answered: colour.good,
-    "not done": colour.bad,
+    completed: colour.good,
+    failed: colour.bad,
     "unknown outcome": colour.pause,
     "a client is paused": colour.hatch,
   });

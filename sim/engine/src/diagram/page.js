@@ -441,15 +441,18 @@ function draw() {
 const isFar = () => state.zoom < 0.3;
 const inSight = (from, to) => screen(to) >= TOP - 20 && screen(from) <= height + 20;
 
-// Labels never overlap: each one reserves grid cells, and a label whose cells are taken is not drawn.
+// Labels never overlap: each one reserves grid cells, and a label whose cells are taken is not drawn. A
+// slanted label also reserves the height `rise` that it spans.
 const GRID = 512;
 let taken = new Uint8Array(0);
-function reserveLabel(x, y, length) {
-  const row = Math.round(y / 4);
+function reserveLabel(x, y, length, rise = 0) {
+  const row = Math.round((y - rise / 2) / 4);
+  const rowCount = 3 + Math.round(rise / 4);
   const first = Math.max(Math.floor(x / 16), 0);
   const last = Math.min(Math.floor((x + length) / 16), GRID - 1);
-  if (row < 0 || (row + 3) * GRID > taken.length) return false;
-  const cells = [row, row + 1, row + 2].map((row) => taken.subarray(row * GRID + first, row * GRID + last + 1));
+  if (row < 0 || (row + rowCount) * GRID > taken.length) return false;
+  const cellsOf = (row) => taken.subarray(row * GRID + first, row * GRID + last + 1);
+  const cells = Array.from({ length: rowCount }, (_, offset) => cellsOf(row + offset));
   if (cells.some((part) => part.includes(1))) return false;
   for (const part of cells) part.fill(1);
   return true;
@@ -603,7 +606,7 @@ function drawSpan(item, x, y, h) {
     // The label stays visible when the beginning of a long leadership is scrolled out of view.
     if (size > 30 && y < TOP) {
       const at = Math.min(Math.max(y + 14, TOP + 16), y + h - 6);
-      const caption = "leads " + data.views[view];
+      const caption = `leader (${data.views[view]})`;
       if (reserveLabel(x + 14, at, caption.length * 6.6)) labels.push([caption, x + 14, at, viewColour(view), BOLD]);
     }
   } else if (activity === "slow") {
@@ -640,8 +643,17 @@ function drawSpan(item, x, y, h) {
 const labels = [];
 function drawLabels() {
   currentFont = "";
-  for (const [text, x, y, fill] of labels.filter((label) => label[4] === FONT)) write(text, x, y, fill, FONT);
-  for (const [text, x, y, fill] of labels.filter((label) => label[4] === BOLD)) write(text, x, y, fill, BOLD);
+  for (const font of [FONT, BOLD]) {
+    pen.font = currentFont = font;
+    for (const [text, x, y, fill] of labels.filter((label) => label[4] === font)) {
+      // The background keeps arrows from crossing out the text.
+      pen.fillStyle = colour.paper;
+      pen.globalAlpha = 0.85;
+      pen.fillRect(x, y - 9, pen.measureText(text).width, 11);
+      pen.globalAlpha = 1;
+      write(text, x, y, fill, font);
+    }
+  }
   labels.length = 0;
 }
 
@@ -724,10 +736,12 @@ function nameArrow(item, x1, y1, x2, y2) {
   const length = Math.hypot(x2 - x1, y2 - y1);
   const size = item.label.length * 6 + 4;
   if (length < size + 26 || Math.abs(y2 - y1) > length * 0.8) return;
-  const share = Math.min(0.5, (size / 2 + (x2 < x1 ? 90 : 22)) / length);
-  const x = x2 - (x2 - x1) * share;
-  const y = y2 - (y2 - y1) * share;
-  if (!reserveLabel(x - size / 2, y - 4, size)) return;
+  const rise = (Math.abs(y2 - y1) / length) * size;
+  const nearHead = Math.min(0.5, (size / 2 + (x2 < x1 ? 90 : 22)) / length);
+  const pointAt = (share) => [x2 - (x2 - x1) * share, y2 - (y2 - y1) * share];
+  const point = [nearHead, 0.5, 0.7].map(pointAt).find(([x, y]) => reserveLabel(x - size / 2, y - 4, size, rise / 2));
+  if (!point) return;
+  const [x, y] = point;
   pen.save();
   pen.translate(x, y);
   pen.rotate(Math.atan2(y2 - y1, x2 - x1) + (x2 < x1 ? Math.PI : 0));
@@ -959,7 +973,8 @@ function drawHead() {
   for (const lane of rows) {
     pen.font = "650 13px system-ui, sans-serif";
     pen.fillStyle = data.lanes[lane].client ? colour.client : colour.ink;
-    pen.fillText(data.lanes[lane].name, laneX(lane), 21);
+    const kind = data.lanes[lane].client ? "client " : "member ";
+    pen.fillText((laneWidth() > 100 ? kind : "") + data.lanes[lane].name, laneX(lane), 21);
   }
   pen.textAlign = "left";
   pen.font = FONT;
@@ -1045,8 +1060,8 @@ function distance(x, y, x1, y1, x2, y2) {
 const laneName = (lane) => data.lanes[lane].name;
 const copy = (end) =>
   ({
-    taken: `taken at ${clock(end.at, 4)}`,
-    flying: "still on its way when the run ended",
+    taken: `received at ${clock(end.at, 4)}`,
+    flying: "still in flight when the run ended",
     lost: `lost at ${clock(end.at, 4)}: ${end.why}`,
   })[end.how] + (end.held !== undefined ? `, after waiting since ${clock(end.held, 4)}` : "");
 
@@ -1059,7 +1074,7 @@ function describe(item) {
   const periodRows = (extraRows) => [
     ["from", clock(record.from, 4)],
     ["to", clock(record.to, 4)],
-    ["for", millis(record.to - record.from)],
+    ["duration", millis(record.to - record.from)],
     ...extraRows,
   ];
   switch (item.sort) {
@@ -1068,7 +1083,7 @@ function describe(item) {
         `${data.kinds[record.kind].name}: ${laneName(record.from)} to ${laneName(record.to)}`,
         [
           ["sent", clock(record.sent, 4)],
-          ...record.ends.map((end, n) => [n ? "copy" : "end", copy(end)]),
+          ...record.ends.map((end, n) => [n ? "duplicate" : "result", copy(end)]),
           ...record.ends
             .slice(0, 1)
             .filter((end) => end.how === "taken")
@@ -1088,13 +1103,13 @@ function describe(item) {
         `${laneName(record.lane)}: disk`,
         periodRows([
           [
-            "ended",
+            "result",
             {
               durable: "durable",
-              failed: "in an error",
+              failed: "failed with an I/O error",
               cached: "reported as done, but not synced",
-              doubt: "not before the crash: in doubt",
-              open: "not before the run did",
+              doubt: "interrupted by a crash, so it may or may not be durable",
+              open: "still in progress when the run ended",
             }[record.how],
           ],
           ...about,
@@ -1104,7 +1119,7 @@ function describe(item) {
     case "operation":
       return [
         `${laneName(record.lane)}.${record.number}: ${record.asked}`,
-        periodRows([["answer", record.answer]]),
+        periodRows([["reply", record.answer]]),
         "",
       ];
     case "cut":
@@ -1126,7 +1141,7 @@ function describe(item) {
     case "keys":
       return [`The keys of ${laneName(record.number)}`, [["at", clock(state.moment, 4)]], record.pairs.join("\n")];
     case "partition":
-      return ["Who is cut off from the rest?", [], ""];
+      return ["Select the members and clients to cut off from the rest", [], ""];
     case "violation":
       return ["violated: " + record.oracle, [["at", clock(record.time, 4)]], record.text];
     default:
@@ -1177,12 +1192,12 @@ function select(item) {
     button(`Follow index ${name}`, details, "search", () => search("#" + name));
   }
   if (item.lanes.length) {
-    button("Only its past", details, "past", () => {
+    button("Show only its causes", details, "past", () => {
       state.past = pastOf(item);
       find();
     });
   }
-  if (state.search || state.past) button("Everything again", details, "search", clear);
+  if (state.search || state.past) button("Show all events", details, "search", clear);
 }
 
 function search(text) {
@@ -1230,7 +1245,7 @@ function checkbox(parent, text, on, change, swatch) {
 function setUp() {
   document.title = `${given.name}: ${data.verdict.ok ? "ok" : "violated " + data.verdict.oracle}`;
   const verdict = byId("verdict");
-  verdict.textContent = data.verdict.ok ? "every property holds" : "violated: " + data.verdict.oracle;
+  verdict.textContent = data.verdict.ok ? "all checks passed" : "violated: " + data.verdict.oracle;
   verdict.className = "chip " + (data.verdict.ok ? "ok" : "bad");
   const idle = data.is_generated ? 0 : data.lines.filter((line) => line.no_effect).length;
   if (data.verdict.ok && idle) verdict.append(`, but ${idle === 1 ? "a line has" : idle + " lines have"} no effect`);
@@ -1238,7 +1253,7 @@ function setUp() {
   const failed = count(1) + count(2);
   byId("facts").textContent = [
     data.verdict.ok && data.verdict.expected,
-    failed && `${failed} of ${failed + count(0)} requests without success`,
+    failed && `${failed} of ${failed + count(0)} requests did not complete`,
     `digest ${data.verdict.digest}`,
   ]
     .filter(Boolean)
@@ -1247,23 +1262,23 @@ function setUp() {
     hidden: !data.left_out,
     textContent: !isLive
       ? data.left_out
-      : `Arrows cover ${clock(BEGIN)} to ${clock(END)} of ${clock(data.ended)}. Choose another time in the overview.`,
+      : `The diagram shows the time from ${clock(BEGIN)} to ${clock(END)}. To see another time, click Overview.`,
   });
   for (const id of ["legend", "keys", "families", "lanes", "layers"]) byId(id).replaceChildren();
   for (const [symbol, meaning] of [
-    ["thick bar", "leads a view; each view has its colour"],
-    ["thin bar", "has promised that view"],
-    ["dashed box", "is a candidate for a view"],
-    ["hatched", "down"],
-    ["amber", "paused; slow if dotted"],
-    ["tinted band", "cut off; one tint for each side"],
-    ["hollow dot", "submitted to the disk, not durable"],
-    ["filled dot", "durable"],
-    ["red cross", "lost: a message, or a write in doubt"],
-    ["dotted line", "waits for a paused receiver"],
-    ["capsule", "a client's operation: full if done, hollow if not, dashed if unknown"],
-    ["diamond", "changes the course of the run"],
-    ["left margin", "actions of the plan, and batches that are in fact chosen"],
+    ["thick bar", "the member is the leader; each view has its own colour"],
+    ["thin bar", "the member has voted for the view of this colour"],
+    ["dashed box", "the member is a candidate"],
+    ["hatched", "the member is down"],
+    ["amber", "the process is paused, or slowed down if the line is dotted"],
+    ["tinted band", "a network partition, with one tint for each side"],
+    ["hollow dot", "a write to the disk that is not durable yet"],
+    ["filled dot", "the write is durable"],
+    ["red cross", "a lost message, or a disk write that failed or was interrupted"],
+    ["dotted line", "a message waits for a paused receiver"],
+    ["capsule", "a client's request: filled if it completed, hollow if it failed, dashed if the outcome is unknown"],
+    ["diamond", "an important event, such as a crash or an election"],
+    ["left margin", "lines of the scenario, and the time at which a quorum has stored a batch"],
   ]) {
     const line = element("div", "", byId("legend"));
     element("b", symbol + " ", line);
@@ -1271,15 +1286,15 @@ function setUp() {
   }
   for (const [key, meaning] of [
     ["+ -", "zoom"],
-    ["0", "the whole run"],
-    ["arrows", "move"],
-    ["page up, down", "far"],
+    ["0", "fit the whole run"],
+    ["arrows", "scroll"],
+    ["page up, down", "scroll by a page"],
     ["n, p", "next and previous event"],
-    ["v", "to the violation"],
+    ["v", "go to the violation"],
     ["t", "shorten idle time or show it to scale"],
-    ["c", "only the causal past of the selection"],
+    ["c", "show only the events that can have caused the selected one"],
     ["/", "search"],
-    ["o", "the overview"],
+    ["o", "open the overview"],
     ["space", "play or pause"],
     ["esc", "show everything"],
   ]) {
@@ -1305,9 +1320,9 @@ function setUp() {
     });
   });
   for (const [layer, text] of [
-    ["moments", "moments"],
-    ["disk", "disk"],
-    ["detail", "every note"],
+    ["moments", "main events"],
+    ["disk", "disk writes"],
+    ["detail", "minor events"],
   ]) {
     filter("layers", text, state.layers[layer], (on) => {
       state.layers[layer] = on;
@@ -1557,11 +1572,19 @@ function selfTest() {
   result.textContent = JSON.stringify({ even: fitted[0], linear: fitted[1], measured, events: events.length });
 }
 
+/// The time at which a failing run goes wrong: when the last copy of a committed write is lost, or else the time of the
+/// violation. Undefined if the run passes, or if the page has no events for that time.
+function failureTime() {
+  if (data.verdict.ok) return undefined;
+  return [loss?.lostAt, data.verdict.time].find((time) => BEGIN <= time && time <= END);
+}
+
 /// Shows a run at `moment`, which keeps its position on the screen. By default, the run opens at the time in the URL
-/// (#612.5ms), or at its first fault or request. A long run opens on its overview.
+/// (#612.5ms), or else at its failure, or else at its first fault or request. A long run that passes opens on its
+/// overview.
 function show(diagram, moment) {
   const isFirst = !data;
-  const share = moment === undefined ? 0.12 : (screen(toY(moment)) - TOP) / (height - TOP);
+  let share = moment === undefined ? 0.12 : (screen(toY(moment)) - TOP) / (height - TOP);
   data = diagram;
   [BEGIN, END] = data.shown;
   if (state.lanes.length !== data.lanes.length) state.lanes = data.lanes.map(() => true);
@@ -1585,6 +1608,12 @@ function show(diagram, moment) {
   const named = /^#(\d+\.?\d*)ms$/.exec(location.hash);
   // At time zero no member has started, so there is nothing to see or to break.
   const first = events.find((item) => item.at > 0 && (item.sort === "operation" || item.record.what === "plan"));
+  const failure = failureTime();
+  if (moment === undefined && !named && failure !== undefined) {
+    moment = failure;
+    // Most of the screen shows the events that lead up to the failure.
+    share = 0.76;
+  }
   moment ??= named ? Number(named[1]) * 1e6 : (first?.at ?? BEGIN);
   showTime(moment, share);
   goTo(moment);

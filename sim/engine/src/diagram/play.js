@@ -9,7 +9,7 @@ let typing = 0;
 function say(text, type = "") {
   Object.assign(byId("status"), { textContent: text, className: type });
   if (type && text.includes('the line "unsafe"'))
-    element("button", "Do it anyway", byId("status")).onclick = () => {
+    element("button", "Add “unsafe” and run", byId("status")).onclick = () => {
       run(withDirective(editor.value, "unsafe"), state.moment, "Added “unsafe”.");
     };
 }
@@ -21,7 +21,7 @@ async function post(action, doing) {
   document.body.ariaBusy = "true";
   const reply = await fetch(action, { method: "POST", body: editor.value })
     .then(async (response) => (response.ok ? response.json() : { error: await response.text() }))
-    .catch(() => ({ error: "The server does not answer. Copy the text, and start `sim play` again." }));
+    .catch(() => ({ error: "The server does not respond. Copy your scenario, and start `sim play` again." }));
   if (number !== lastPost) return null;
   document.body.ariaBusy = "false";
   const isRun = action.startsWith("run");
@@ -87,7 +87,7 @@ function addAtMoment(action) {
 
 function heal() {
   if (data.cuts.some((cut) => cut.from <= state.moment && state.moment <= cut.to)) addAtMoment("heal");
-  else say("There is no partition at this moment.", "warning");
+  else say("There is no partition at the selected time.", "warning");
 }
 
 function turnOffSync() {
@@ -99,7 +99,7 @@ function turnOffSync() {
   run(
     withDirective(withDirective(editor.value, "unsafe"), disk + " sync=off"),
     state.moment,
-    "No disk syncs its log in this run. A power cut loses it.",
+    "Disk syncs are now off for the whole run, so a power loss erases the logs.",
   );
 }
 
@@ -110,7 +110,7 @@ async function dropMessage({ from, to, kind, index, nth, sent }) {
   const isDropped = (message) =>
     message.from === from && message.to === to && message.sent === sent && message.ends[0].how === "lost";
   if ((await add(`set drop ${laneName(from)}>${laneName(to)} ${which}`, sent)) && !data.messages.some(isDropped)) {
-    say("The new line drops another message of this kind. Change its nth=, or undo it.", "warning");
+    say("The new line drops a different message of the same kind. Change the number after nth=, or click Undo.", "warning");
   }
 }
 
@@ -123,7 +123,7 @@ function choosePartition() {
   button("Cut them off", details, "action", () => {
     const rest = names.filter((name) => !side.has(name));
     if (side.size && rest.length) addFault(`partition ${[...side].join(" ")} | ${rest.join(" ")}`);
-    else say("A partition needs someone on each side.", "warning");
+    else say("A partition needs at least one member or client on each side.", "warning");
   });
 }
 
@@ -132,10 +132,10 @@ function setUpActions() {
     const action = (text, title, className, change) => {
       Object.assign(button(text, row, "action", change), { title, className });
     };
-    action("Crash", "The process dies. What it has written stays", "ifup", () => addFault(`crash ${row.id} process`));
-    action("Cut power", "What is not synced may be lost", "ifup", () => addFault(`crash ${row.id} power`));
-    action("Restart", "Start from the disk", "ifdown", () => addAtMoment(`restart ${row.id}`));
-    action("Wipe", "The disk loses everything", "", () => addAtMoment(`wipe ${row.id}`));
+    action("Crash", "Kill the process. Written data is kept", "ifup", () => addFault(`crash ${row.id} process`));
+    action("Cut power", "Turn off the machine. Unsynced data may be lost", "ifup", () => addFault(`crash ${row.id} power`));
+    action("Restart", "Start the member again from its disk", "ifdown", () => addAtMoment(`restart ${row.id}`));
+    action("Wipe", "Erase the member's disk", "", () => addAtMoment(`wipe ${row.id}`));
   }
   const client = byId("client");
   const chosen = client.value;
@@ -147,14 +147,14 @@ function setUpActions() {
 
 async function shrink() {
   clearTimeout(typing);
-  const small = await post("shrink", "Shrinking: the scenario runs again and again, each time without a part…");
+  const small = await post("shrink", "Shrinking: searching for the smallest scenario that fails in the same way…");
   if (!small) return;
-  const more = small.is_finished ? "" : " Shrink again to go on.";
+  const more = small.is_finished ? "" : " Click Shrink again to continue.";
   const [before, after] = small.lines;
   run(
     small.scenario,
     undefined,
-    (after < before ? `Shrunk from ${before} to ${after} lines.` : "No line could go.") + more,
+    (after < before ? `Shrunk from ${before} to ${after} lines.` : "No line could be removed.") + more,
   );
 }
 
@@ -167,9 +167,9 @@ async function save() {
   const saved = await post("save", "Saving…");
   const warning =
     data.verdict.ok && !data.is_generated && data.lines.some((line) => line.no_effect)
-      ? ". It will object to lines without effect."
+      ? ". The replay will fail, because a line has no effect."
       : "";
-  if (saved) say(`Saved. The file will ${expect}. To repeat this run: sim replay ${saved.file}${warning}`);
+  if (saved) say(`Saved with the line “${expect}”. To repeat this run: sim replay ${saved.file}${warning}`);
 }
 
 function undo() {
@@ -202,7 +202,8 @@ function play() {
     typing = setTimeout(() => run(editor.value, state.moment), TYPING_PAUSE_MS);
   });
   // The browser's history keeps the text across a reload.
-  run(history.state ?? given.scenario, undefined, "Choose a moment in the diagram or the story. Then break something.");
+  const hint = "Click the diagram or the timeline to select a time. Then add a fault with the buttons above.";
+  run(history.state ?? given.scenario, undefined, hint);
 }
 
 byId("name").textContent = given.name;

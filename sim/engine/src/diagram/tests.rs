@@ -120,6 +120,13 @@ fn an_entry_is_durable_only_if_the_disk_has_synced_it() {
 }
 
 #[test]
+fn entries_of_the_protocol_itself_are_labelled_as_internal() {
+    let batches = diagram_of("c0 put k a\nliveness off", Window::default()).timeline.batches;
+    let labels: BTreeSet<&str> = batches.values().flatten().map(String::as_str).collect();
+    assert!(labels.contains("(internal)") && !labels.contains("(capacities)"), "{labels:?}");
+}
+
+#[test]
 fn a_violation_is_shown_with_its_time() {
     let text = SCENARIO_WITH_MARKUP.replace("run 1500ms", "run 950ms\nliveness within=1ms");
     let diagram = diagram_of(&text, Window::default());
@@ -156,6 +163,7 @@ fn page_size_is_limited_and_truncation_is_reported() {
     let failing = SCENARIO_WITH_MARKUP.replace("run 1500ms", "run 950ms\nliveness within=1ms");
     let failing = diagram_of(&failing, Window { events_max: 100, ..Window::default() });
     assert!(failing.shown.0 > 0 && failing.shown.1 == failing.ended, "the events before a violation are kept");
+    assert!(truncated.opens_on_overview && !failing.opens_on_overview);
 
     let part = diagram_of(SCENARIO_WITH_MARKUP, Window { from: 650_000_000, to: 750_000_000, ..Window::default() });
     assert_eq!(part.shown, (650_000_000, 750_000_000));

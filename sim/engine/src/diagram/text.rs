@@ -32,7 +32,7 @@ impl Commentary {
         let parsed = parse_with_line_numbers(text).unwrap_or_default();
         let mut lines = Vec::new();
         for (number, (position, fired)) in parsed.plan_line_numbers.into_iter().zip(outcome.fired.iter().enumerate()) {
-            let reason = outcome.skipped.get(&position).copied().unwrap_or("the run ends before its turn");
+            let reason = outcome.skipped.get(&position).copied().unwrap_or("the run ends before the line is triggered");
             lines.push(ScenarioLine { number, at: self.times[position], no_effect: (!fired).then_some(reason) });
         }
         for (number, is_used) in parsed.override_line_numbers.into_iter().zip(&outcome.overrides_used) {

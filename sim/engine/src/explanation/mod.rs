@@ -10,7 +10,7 @@ mod narrator;
 mod overview;
 
 use crate::{
-    describe::{format_time, with_short_indexes},
+    describe::{DigestLetters, format_time, readable_violation},
     guard::run_catching_panics,
     outcome::{Outcome, first_ineffective_line},
     scenario::Scenario,
@@ -34,8 +34,9 @@ const FAILURE_SENTENCES_MAX: usize = 300;
 
 const LEGEND: &str = "
 What happened
-  \">\" marks a line of the scenario, and \"+\" a request or a fault that the simulator adds.
-  In Raft's words: a view is a term, a promise is a vote, and chosen means committed.
+  \">\" marks a line of the scenario. \"+\" marks a request or a fault that the simulator adds.
+  n0 is a member, c0 is a client, and c0.1 is the first request of c0.
+  If you know Raft: a view is a term, a promise is a vote, a batch is a log entry, and chosen means committed.
 ";
 
 /// The explanation of a run.
@@ -77,19 +78,34 @@ pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Optio
     };
     if skipped < sentences.len() {
         text += LEGEND;
-        text.extend(scenario.cluster.restored.then_some("  Index 1:5 is the fifth after the restore from a backup.\n"));
-        text.extend((skipped > 0).then(|| format!("  The first {skipped} lines are left out.\n")));
+        text.extend(
+            scenario
+                .cluster
+                .restored
+                .then_some("  Index 1:5 is the fifth log index after the restore from a backup.\n"),
+        );
+        text.extend((skipped > 0).then(|| format!("  The first {skipped} lines are omitted.\n")));
         text += &lines(&sentences[skipped..]);
     }
     let suggested_period = overview.notable_period().filter(|_| skipped > 0);
-    if !last_steps.is_empty() {
-        text += &format!("\nThe last steps\n{}", lines(&last_steps));
+    if let Some(violation) = violation.filter(|_| !last_steps.is_empty()) {
+        text += &describe_last_steps(&violation.text, &last_steps);
     }
     text += &verdict(&outcome);
     if let Some(line) = first_ineffective_line(scenario, &outcome) {
         text += &format!("\nBut a line {line}\n");
     }
     Explanation { text, outcome, suggested_period }
+}
+
+/// Lists the events before a violation. A digest gets the same letter here as in the text of the violation.
+fn describe_last_steps(violation: &str, last_steps: &[Sentence]) -> String {
+    let mut letters = DigestLetters::default();
+    letters.replace(violation);
+    let steps: String = lines(last_steps).split_inclusive('\n').map(|line| letters.replace(line)).collect();
+    let legend =
+        if letters.is_empty() { "" } else { "  A capital letter stands for the contents of a batch or of a state.\n" };
+    format!("\nThe last steps\n{legend}{steps}")
 }
 
 /// Whether the explanation should be shown in full. That requires a scenario that was not generated from a seed, and
@@ -102,7 +118,7 @@ pub(crate) fn is_short(scenario: &Scenario, sentences: &[Sentence]) -> bool {
 fn header(name: &str, scenario: &Scenario) -> String {
     let cluster = &scenario.cluster;
     format!(
-        "{name}: {} ({}, window {}), {}, seed {}\n",
+        "{name}: {} (quorum={}, window={}), {}, seed {}\n",
         count_with_noun(u64::from(cluster.nodes), "member"),
         cluster.quorum,
         cluster.window,
@@ -114,13 +130,18 @@ fn header(name: &str, scenario: &Scenario) -> String {
 /// Describes the violation, and lists the scenario lines that it depends on. Empty if nothing was violated.
 fn describe_necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String {
     let Some(violation) = &outcome.violation else { return String::new() };
-    let mut text = format!("\nWhat went wrong\n  {}\n\nWhat mattered\n", with_short_indexes(&violation.to_string()));
+    let mut text = format!(
+        "\nWhat went wrong\n  The check \"{}\" failed at time {}:\n  {}\n\nWhat mattered\n",
+        violation.oracle,
+        format_time(violation.time.0),
+        readable_violation(&violation.text)
+    );
     let candidate = Candidate::of(scenario);
     let lines = candidate.removable_lines();
     if lines.len() > TRIED_LINES_MAX || lines.len() as u64 * outcome.events > TRIED_EVENTS_MAX {
         return text
             + &format!(
-                "  The scenario has {} lines, too many to try one by one. Run `sim shrink` first.\n",
+                "  The scenario is too large to test each of its {} lines. Run `sim shrink` first.\n",
                 lines.len()
             );
     }
@@ -134,7 +155,7 @@ fn describe_necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Ou
     if needed.is_empty() {
         text += "  No single line mattered: whichever line is removed, the same property is still violated.\n";
     } else {
-        text += "  Without any one of these lines, nothing fails, or something else does:\n";
+        text += "  The failure needs each of these lines. If you remove one, the run passes or fails in another way:\n";
     }
     for line in needed {
         text += &format!("    {}\n", candidate.line(line));
@@ -145,7 +166,7 @@ fn describe_necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Ou
 fn verdict(outcome: &Outcome) -> String {
     let (time, text) = match &outcome.violation {
         Some(violation) => {
-            (violation.time, format!("VIOLATION of {}: {}", violation.oracle, with_short_indexes(&violation.text)))
+            (violation.time, format!("VIOLATION of {}: {}", violation.oracle, readable_violation(&violation.text)))
         }
         None => (outcome.end_time, "The run ends. No property was violated.".into()),
     };

@@ -289,17 +289,18 @@ impl Narrator {
         Some(match node_event {
             NodeEvent::Candidate { view } => format!("{node} campaigns for view {view}."),
             NodeEvent::Leading { view, recovered } if self.is_unsafe && *recovered < self.highest_chosen => format!(
-                "{node} wins the election for view {view}, but none of its voters has index {}, which is chosen.",
+                "{node} wins the election for view {view}, but no member that voted for it has the chosen entry at \
+                 index {}.",
                 self.highest_chosen
             ),
             NodeEvent::Leading { view, .. } => {
-                format!("{node} has the promises of a phase 1 quorum and leads view {view}.")
+                format!("{node} wins the election and leads view {view}.")
             }
             NodeEvent::SteppedDown { view, reason } => {
-                format!("{node} gives up view {view}: {}.", step_down_reason(*reason))
+                format!("{node} steps down in view {view}, because {}.", step_down_reason(*reason))
             }
             NodeEvent::Entered { epoch, first } => {
-                format!("{node} enters epoch {epoch}, which decides index {first} and later ones.")
+                format!("{node} switches to a new configuration (epoch {epoch}), which applies from index {first}.")
             }
             NodeEvent::Quarantined(reason) => format!("{node} is in quarantine: {reason}."),
             NodeEvent::StateDropped { index } => {
@@ -307,15 +308,17 @@ impl Narrator {
             }
             NodeEvent::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
             NodeEvent::BatchUnreadable { index } => format!("{node} cannot read its batch at index {index}."),
-            NodeEvent::Corrupted { file } => format!("{node} finds its {file} damaged, and replaces it."),
-            NodeEvent::SnapshotLost { index } => format!("{node} finds its snapshot of index {index} damaged."),
+            NodeEvent::Corrupted { file } => format!("{node} finds that its {file} is corrupted, and replaces it."),
+            NodeEvent::SnapshotLost { index } => {
+                format!("{node} finds that its snapshot of index {index} is corrupted.")
+            }
             NodeEvent::StateDiffers { index, .. } => {
-                format!("{node} finds that its state at index {index} differs from that of its peers.")
+                format!("{node} finds that its state at index {index} differs from the state of its peers.")
             }
             NodeEvent::Opened { unknown, loss, .. } if *unknown > 0 || *loss => {
-                let lost = if *loss { ", and an unknown number of other records is lost" } else { "" };
+                let lost = if *loss { ", and has lost an unknown number of other records" } else { "" };
                 format!(
-                    "{node} opens with {} of which only the id is readable{lost}.",
+                    "{node} finds {} in its log with corrupted contents{lost}.",
                     count_with_noun(*unknown, "record")
                 )
             }
@@ -348,7 +351,7 @@ impl Narrator {
                     // it.
                     self.sentences.last_mut()?.text += &format!("   (c{client}.{number})");
                 } else if self.is_detailed {
-                    return Some(format!("+ c{client} asks: {} (c{client}.{number}).", shortened(request)));
+                    return Some(format!("+ c{client} sends: {} (c{client}.{number}).", shortened(request)));
                 }
             }
             TraceEvent::OperationEnded { client, number, outcome, reason } => {
@@ -363,7 +366,7 @@ impl Narrator {
             }
             TraceEvent::ClientCrashed { client } => {
                 return Some(format!(
-                    "c{client}'s process dies with all pending operations, and a new one replaces it."
+                    "c{client} crashes and loses its pending operations. A new client process replaces it."
                 ));
             }
             TraceEvent::ClientActivity { client, text, .. } if self.is_detailed => {
@@ -383,10 +386,10 @@ fn shortened(text: &str) -> String {
 /// Describes a fault, its consequence or its end. Returns `None` if the event is not worth a sentence.
 fn describe_fault(event: &TraceEvent) -> Option<String> {
     Some(match event {
-        TraceEvent::Started { node, incarnation } => format!("{node} starts again (start number {incarnation})."),
+        TraceEvent::Started { node, incarnation } => format!("{node} restarts (start number {incarnation})."),
         TraceEvent::Crashed { node, lost_power: true } => format!("{node} loses power."),
         TraceEvent::Crashed { node, lost_power: false } => {
-            format!("{node}'s process dies; the data it has written stays readable.")
+            format!("{node}'s process crashes. The machine keeps running, so no written data is lost.")
         }
         TraceEvent::PowerLost { node, crash_corruption: CrashCorruption { lost, kept, torn, .. } } => {
             if lost + kept + torn == 0 {
@@ -396,8 +399,8 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         }
         TraceEvent::OutputsDropped { node, outputs } => {
             format!(
-                "This happens in the middle of a step: {} of {node} will never be performed.",
-                count_with_noun(*outputs as u64, "output")
+                "{node} was in the middle of a step, and never performs its last {}.",
+                count_with_noun(*outputs as u64, "action")
             )
         }
         TraceEvent::Fenced { node, fault } => format!("{node} stops itself: {fault}."),
@@ -412,11 +415,13 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::Resumed { endpoint } => format!("{endpoint} resumes."),
         TraceEvent::SyncFailed { node, error, .. } => format!("A disk operation of {node} fails: {error}."),
         TraceEvent::CutOff { links, .. } => format!("Messages {} are lost from now on.", format_links(links)),
-        TraceEvent::CutEnded { block: Some(_) } => "A cut is over.".to_string(),
+        TraceEvent::CutEnded { block: Some(_) } => "The links that were cut work again.".to_string(),
         TraceEvent::Clogged { links, .. } => format!("Messages {} are held back from now on.", format_links(links)),
-        TraceEvent::ClogEnded { .. } => "A clog is over: the held messages arrive at once and in order.".to_string(),
+        TraceEvent::ClogEnded { .. } => {
+            "The messages that were held back now arrive, all at once and in order.".to_string()
+        }
         TraceEvent::PrioritiesChanged { delays } => return priority_delays(delays),
-        TraceEvent::CutEnded { block: None } => "Every cut is over.".to_string(),
+        TraceEvent::CutEnded { block: None } => "All links work again.".to_string(),
         TraceEvent::Fault { text, .. } => with_short_durations(&with_short_indexes(&text.explanation)),
         TraceEvent::StartRejected { node, reason } => format!("{node} refuses to start: {reason}."),
         TraceEvent::Slowed { node, component, delay: Nanos::ZERO } => {
@@ -426,24 +431,26 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
             format!("A fault slows {node}'s {} by {}.", component.word(), describe::duration(delay.0))
         }
         TraceEvent::Healed { nodes } => {
-            format!("The scenario is over. To check that the cluster recovers, the simulator heals {nodes}.")
+            format!(
+                "The scenario is over. To check that the cluster recovers, the simulator ends all faults of {nodes}."
+            )
         }
         TraceEvent::NoEffect { reason, .. } => format!("That line has NO EFFECT: {reason}."),
-        TraceEvent::Remark(text) => text.clone(),
+        TraceEvent::Remark(text) => describe::DigestLetters::default().replace(text),
         _ => return None,
     })
 }
 
 pub(super) fn step_down_reason(reason: StepDown) -> &'static str {
     match reason {
-        StepDown::HigherView => "it heard from the leader of a higher view",
-        StepDown::NoQuorum => "no phase 2 quorum has answered for an election timeout",
+        StepDown::HigherView => "it has heard from the leader of a higher view",
+        StepDown::NoQuorum => "it has not heard from a quorum for an election timeout",
         StepDown::DiskStalled => "its disk has not responded for an election timeout",
-        StepDown::HigherPromise => "it learned of a higher promise",
-        StepDown::Renewed => "it continues in a higher view of its own",
-        StepDown::TimedOut => "no phase 1 quorum has answered for an election timeout",
+        StepDown::HigherPromise => "a member has voted in a higher view",
+        StepDown::Renewed => "it continues as the leader of a higher view",
+        StepDown::TimedOut => "it has not won enough votes within an election timeout",
         StepDown::Overtaken => "it learned of an entry that only another leader can have proposed",
-        StepDown::Stopping => "it shuts down",
+        StepDown::Stopping => "it is shutting down",
         StepDown::Transferred => "it has handed its leadership to another member",
     }
 }
@@ -452,7 +459,7 @@ pub(super) fn step_down_reason(reason: StepDown) -> &'static str {
 fn mentioned_index(violation: &str) -> Option<&str> {
     let mut words = violation.split([' ', ';', ',']);
     words.by_ref().find(|word| *word == "at" || *word == "index")?;
-    words.next().filter(|word| word.bytes().all(|byte| byte.is_ascii_digit()))
+    words.find(|word| *word != "index").filter(|word| word.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// Whether a word is a member's name.
@@ -527,9 +534,11 @@ impl Summary {
     fn into_line(self) -> Option<String> {
         let mut parts = Vec::new();
         let plural = |number: u64| if number == 1 { "" } else { "s" };
-        for (number, outcome) in
-            [(self.replied, "answered"), (self.not_done, "not done"), (self.unknown, "of unknown outcome")]
-        {
+        for (number, outcome) in [
+            (self.replied, "completed"),
+            (self.not_done, "failed without effect"),
+            (self.unknown, "with an unknown outcome"),
+        ] {
             if number > 0 {
                 parts.push(format!("{number} operation{} {outcome}", plural(number)));
             }
@@ -542,10 +551,10 @@ impl Summary {
             (self.snapshots, "snapshot taken", "snapshots taken"),
             (self.pre_votes, "pre-vote", "pre-votes"),
             (self.dropped, "message dropped", "messages dropped"),
-            (self.cut_off, "message cut off", "messages cut off"),
-            (self.corrupted, "message damaged", "messages damaged"),
+            (self.cut_off, "message lost in a partition", "messages lost in partitions"),
+            (self.corrupted, "message corrupted", "messages corrupted"),
             (self.overflowed, "message lost on a full link", "messages lost on full links"),
-            (self.clogged, "message stuck on a clogged link", "messages stuck on clogged links"),
+            (self.clogged, "message held back", "messages held back"),
             (self.echoed, "old message delivered again", "old messages delivered again"),
         ] {
             if number > 0 {

@@ -15,7 +15,7 @@ use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
 /// How many outages get a period of their own.
 const OUTAGES_MAX: usize = 4;
 /// The maximum number of lines for periods and incidents together. It allows at least two lines for each period.
-const ROWS_MAX: usize = 25;
+const ROWS_MAX: usize = 23;
 /// The number of equal time intervals in which completed operations are counted.
 const STEPS: u64 = 20_000;
 const LEADERS_MAX: usize = 4;
@@ -105,7 +105,7 @@ impl RunHistory {
             let losses: Vec<u64> = self.message_loss_times.iter().copied().filter(|at| outage.contains(at)).collect();
             let Some(&at) = losses.first() else { continue };
             let text = format!(
-                "until service resumes, the network drops or damages {}",
+                "the network drops or corrupts {} during this outage",
                 count_with_noun(losses.len() as u64, "message")
             );
             self.incidents.push(Incident { at, member: None, kind: "message loss".into(), text, weight: 1 });
@@ -158,11 +158,11 @@ impl RunHistory {
                 waited = waited.max(end.waited);
             }
         }
-        let counts = ends.iter().zip(["answered", "not done", "unknown"]).filter(|(count, _)| **count > 0);
+        let counts = ends.iter().zip(["completed", "failed", "with unknown outcome"]).filter(|(count, _)| **count > 0);
         let mut clients: Vec<String> = counts.map(|(count, name)| format!("{count} {name}")).collect();
         let waiting = self.ends.iter().filter(|end| end.at - end.waited < time.end && time.end <= end.at).count();
         clients.extend((waiting > 0 && (is_outage || clients.is_empty())).then(|| format!("{waiting} still waiting")));
-        clients.extend((waited > 0).then(|| format!("slowest {}", duration(waited))));
+        clients.extend((waited > 0).then(|| format!("slowest took {}", duration(waited))));
         if clients.is_empty() {
             clients.push("clients are idle".into());
         }
@@ -174,11 +174,15 @@ impl RunHistory {
     fn describe_outage(&self, time: &Range<u64>) -> String {
         let vacant: u64 = self.leaderless_periods(time).map(|vacancy| duration_of(&vacancy)).sum();
         let state = match vacant * 10 / duration_of(time) {
-            0 => format!("{}, clients wait", self.describe_leaders(time)),
-            1..8 => format!("no leader for {} of it", duration(vacant)),
+            0 => format!("{}, no replies", self.describe_leaders(time)),
+            1..8 => format!("no leader for {}", duration(vacant)),
             _ => "no leader".into(),
         };
-        format!("{} of {}: {state}", if time.start == 0 { "start" } else { "OUTAGE" }, duration(duration_of(time)))
+        format!(
+            "{} lasting {}: {state}",
+            if time.start == 0 { "startup" } else { "OUTAGE" },
+            duration(duration_of(time))
+        )
     }
 
     fn describe_service(&self, time: &Range<u64>, outages: &[Range<u64>]) -> String {
@@ -186,7 +190,9 @@ impl RunHistory {
         let leaders = self.describe_leaders(time);
         match short.len() as u64 {
             0 => leaders,
-            count => format!("{leaders}; {} ({})", count_with_noun(count, "outage"), duration(short.iter().sum())),
+            count => {
+                format!("{leaders}; {} lasting {}", count_with_noun(count, "outage"), duration(short.iter().sum()))
+            }
         }
     }
 
@@ -198,7 +204,7 @@ impl RunHistory {
         match &names[..] {
             [only] => format!("{only} leads"),
             [first, rest @ ..] if names.len() <= LEADERS_MAX => format!("{first} leads, then {}", rest.join(", ")),
-            _ => format!("{} leaders in turn", names.len()),
+            _ => format!("{} successive leaders", names.len()),
         }
     }
 
@@ -206,26 +212,34 @@ impl RunHistory {
     fn totals(&self, part: &Range<u64>, outages: &[Range<u64>]) -> Vec<String> {
         let outages: Vec<_> = outages.iter().filter(|outage| outage.start > 0).collect();
         let elections = self.leaders.iter().filter(|(at, leader)| leader.is_some() && part.contains(at));
-        let mut first = format!(
-            "In {}: {} won, {}",
+        let mut sentences = vec![self.configuration_text.clone()];
+        sentences.push(format!(
+            "In {} of simulated time, the cluster had {} and {}.",
             duration(duration_of(part)),
-            count_with_noun(elections.count() as u64, "election"),
+            count_with_noun(elections.count() as u64, "successful election"),
             count_with_noun(outages.len() as u64, "outage")
-        );
+        ));
         if let Some(longest) = outages.first() {
             let sum = duration(outages.iter().copied().map(duration_of).sum());
-            let qualifier = if outages.len() > 1 { " in all, the longest" } else { "" };
-            first += &format!(" ({sum}{qualifier} at {})", format_time(longest.start));
+            sentences.push(match outages.len() {
+                1 => format!("The outage lasted {sum}."),
+                _ => format!(
+                    "The outages lasted {sum} in total, and the longest lasted {}.",
+                    duration(duration_of(longest))
+                ),
+            });
         }
         let losses = self.message_loss_times.iter().filter(|at| part.contains(at)).count() as u64;
-        first.extend((losses > 0).then(|| format!(", {} dropped or damaged", count_with_noun(losses, "message"))));
+        if let Some(last) = sentences.last_mut().filter(|_| losses > 0) {
+            *last += &format!(" The network dropped or corrupted {}.", count_with_noun(losses, "message"));
+        }
         let errors = count_by_frequency(self.operations_ended_in(part).filter_map(|end| end.error.as_deref()))
             .into_iter()
             .take(ERRORS_MAX);
         let errors = errors.map(|(error, count)| {
             shortened(&format!("{} ended with: {error}", count_with_noun(count, "operation")), TEXT_CHARS_MAX)
         });
-        [self.configuration_text.clone(), first + "."].into_iter().chain(errors).collect()
+        sentences.into_iter().chain(errors).collect()
     }
 }
 
@@ -283,6 +297,7 @@ impl Overview {
         let mut text = String::from("\nOverview\n");
         text.extend(self.totals.iter().map(|line| format!("  {line}\n")));
         let width = self.periods.iter().map(|period| period.cluster.len()).max().unwrap_or(0) + 3;
+        text += &format!("{:>12}  {:<width$} CLIENT OPERATIONS\n", "TIME", "CLUSTER");
         for Period { time, cluster, clients, listed, unlisted, .. } in &self.periods {
             text += &format!("{:>12}  {:.<width$} {clients}\n", format_time(time.start), format!("{cluster} "));
             let listed = listed.iter().map(|incident| (format_time(incident.at), &incident.text));

@@ -73,7 +73,7 @@ impl RunHistory {
         let election_timeout = scenario.cluster.options.election_timeout.0;
         let configuration = scenario.cluster.configuration().expect("the scenario has been checked");
         let rules = format!(
-            "At first, a commit needs at least {} of {} members. The election timeout is {}.",
+            "In the initial configuration, a commit needs at least {} of {} members. The election timeout is {}.",
             configuration.quorums().smallest_phase2_quorum(),
             configuration.quorums().members().len(),
             duration(election_timeout)
@@ -220,7 +220,7 @@ impl RunHistory {
                     at,
                     Some(*node),
                     "step-down",
-                    &format!("{node} steps down: {}", step_down_reason(*reason)),
+                    &format!("{node} steps down, because {}", step_down_reason(*reason)),
                     1,
                 );
             }
@@ -248,7 +248,7 @@ impl RunHistory {
                 self.add_incident(at, Some(*node), "quarantine", &format!("{node} is in quarantine: {reason}"), 2);
             }
             (TraceEvent::StartRejected { node, reason }, _) => {
-                self.add_incident(at, Some(*node), "no start", &format!("{node} refuses to start: {reason}"), 1);
+                self.add_incident(at, Some(*node), "failed start", &format!("{node} refuses to start: {reason}"), 1);
             }
             (TraceEvent::Healed { nodes }, _) => {
                 self.incidents.pop_if(|last| last.at == at && last.kind == "heal");
@@ -256,7 +256,9 @@ impl RunHistory {
                     at,
                     None,
                     "heal",
-                    &format!("the simulator heals {nodes}, pauses the clients for a while, and tests recovery"),
+                    &format!(
+                        "the simulator ends all faults of {nodes}, pauses the clients briefly, and tests recovery"
+                    ),
                     4,
                 );
             }
@@ -287,11 +289,13 @@ impl RunHistory {
             text = text.replacen(&format!(" {selector}"), &format!(" {}", self.member_label(node)), 1);
         }
         let (kind, text) = match action {
-            Action::Members(change) => ("membership", format!("an operator asks for the members {}", change.nodes)),
-            Action::Change(_) | Action::Reconfigure(_) => {
-                ("settings", format!("an operator asks for other settings ({text})"))
+            Action::Members(change) => {
+                ("membership", format!("an operator changes the membership to {}", change.nodes))
             }
-            Action::Transfer(_) => ("handover", format!("an operator asks for a new leader ({text})")),
+            Action::Change(_) | Action::Reconfigure(_) => {
+                ("settings", format!("an operator requests a change of settings ({text})"))
+            }
+            Action::Transfer(_) => ("handover", format!("an operator requests a leadership transfer ({text})")),
             Action::Outbid(_) => ("high view", "all members hear of a much higher view".into()),
             _ if action.empties_disk() => ("disk lost", format!("a disk is lost ({text})")),
             Action::Clog(_) => ("link stall", text.replacen("clog", "messages are held back on", 1)),

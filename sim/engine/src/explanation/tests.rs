@@ -28,7 +28,7 @@ fn events_are_described_in_order() {
     assert_contains_in_order(
         &explained,
         &[
-            "a test: 3 members (majority, window 64), 2 clients, seed 0",
+            "a test: 3 members (quorum=majority, window=64), 2 clients, seed 0",
             "What happened",
             "start.",
             "campaigns for view",
@@ -40,9 +40,12 @@ fn events_are_described_in_order() {
     );
     assert_contains_in_order(
         &explained,
-        &["Messages from n1 and n2 to n0, and from n0 to n1 and n2 are lost from now on.", "A cut is over."],
+        &[
+            "Messages from n1 and n2 to n0, and from n0 to n1 and n2 are lost from now on.",
+            "The links that were cut work again.",
+        ],
     );
-    assert_contains_in_order(&explained, &["1.700 s  n2 loses power.", "1.750 s  n2 starts again (start number 2)."]);
+    assert_contains_in_order(&explained, &["1.700 s  n2 loses power.", "1.750 s  n2 restarts (start number 2)."]);
     assert_contains_in_order(
         &explained,
         &["n0 is paused", "n0 resumes", "A fault slows n1's disk by 3ms.", "The slowdown of n1's disk ends."],
@@ -63,14 +66,19 @@ fn link_and_clock_faults_are_described() {
     assert_contains_in_order(
         &explained,
         &[
-            "A clog is over: the held messages arrive at once and in order.",
+            "The messages that were held back now arrive, all at once and in order.",
             "are held back from now on",
-            "A clog is over",
+            "The messages that were held back now arrive",
         ],
     );
     assert_contains_in_order(
         &explained,
-        &["are lost from now on.", "A cut is over.", "1.708 s  Messages from", "A cut is over."],
+        &[
+            "are lost from now on.",
+            "The links that were cut work again.",
+            "1.708 s  Messages from",
+            "The links that were cut work again.",
+        ],
     );
     assert_contains_in_order(
         &explained,
@@ -82,7 +90,7 @@ fn link_and_clock_faults_are_described() {
 #[test]
 fn many_operations_are_summarized() {
     let explained = explanation("workload ops=40\nrun 2s\nliveness off");
-    assert_contains_in_order(&explained, &["leads view", "operations answered, indexes 1 to "]);
+    assert_contains_in_order(&explained, &["leads view", "operations completed, indexes 1 to "]);
     assert!(explained.text.lines().count() < 30, "{}", explained.text);
 }
 
@@ -95,7 +103,13 @@ fn explanation_lists_necessary_lines_before_the_last_steps() {
     assert_eq!(explained.outcome.violation.as_ref().unwrap().oracle, Oracle::Liveness);
     assert_contains_in_order(
         &explained,
-        &["What went wrong", "liveness at ", "What mattered", "Without any one", "liveness within=1us"],
+        &[
+            "What went wrong",
+            "\"liveness\" failed at time ",
+            "What mattered",
+            "The failure needs",
+            "liveness within=1us",
+        ],
     );
     assert_contains_in_order(&explained, &["What happened", "The last steps", "VIOLATION of liveness"]);
     assert!(!explained.text.contains("    at 300ms pause"), "{}", explained.text);
@@ -128,7 +142,7 @@ fn the_lines_of_the_scenario_differ_from_what_the_simulator_adds() {
             "> at 1s c0 put",
             "+ The scenario is over",
             "+ n",
-            "+ c0 asks",
+            "+ c0 sends",
             "But a line had no effect",
         ],
     );
@@ -144,9 +158,37 @@ fn the_overview_lists_outages_with_their_causes() {
     assert!(overview.contains("2 outages") && !overview.contains("pause"), "{overview}");
     assert_contains_in_order(
         &explained,
-        &["start of", " leads .", "answered", "OUTAGE", "no leader", "2.000 s    - leader n", "back after 100ms"],
+        &[
+            "startup lasting",
+            " leads .",
+            "completed",
+            "OUTAGE",
+            "no leader",
+            "2.000 s    - leader n",
+            "back after 100ms",
+        ],
     );
-    assert_contains_in_order(&explained, &["back after 100ms", "OUTAGE", "leads, clients wait", "slowest"]);
+    assert_contains_in_order(&explained, &["back after 100ms", "OUTAGE", "leads, no replies", "slowest"]);
+}
+
+#[test]
+fn the_totals_of_outages_are_only_durations() {
+    let explained = explanation("at 2s crash all power for=1s\nat 6s crash all power for=2s\nrun 10s\nliveness off");
+    let totals = explained.text.lines().find(|line| line.contains("The outages lasted")).expect(&explained.text);
+    assert!(totals.contains("the longest lasted 2") && !totals.contains(" at "), "{totals}");
+}
+
+#[test]
+fn a_violation_has_letters_instead_of_digests() {
+    let explained =
+        explanation("unsafe\ndisk sync=off\nc0 put k a expect ok\ncrash all power for=100ms\nc1 get k expect a");
+    assert_contains_in_order(&explained, &["failed at time ", "proposes batch A", "batch B"]);
+    let is_digest = |word: &str| word.len() == 16 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+    assert!(!explained.text.split([' ', ',', '.']).any(is_digest), "{}", explained.text);
+
+    let step = Sentence { at: 0, text: "n0 accepts da6a4b10f1270dca".into(), is_summary: false };
+    let steps = describe_last_steps("bcf517b3f5971e59 differs from da6a4b10f1270dca", &[step]);
+    assert!(steps.ends_with("n0 accepts B\n"), "{steps}");
 }
 
 #[test]

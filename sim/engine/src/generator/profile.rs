@@ -31,18 +31,22 @@ pub enum Profile {
 impl Profile {
     /// All profiles, each with its name and its help text.
     pub const ALL: &[(Profile, &str, &str)] = &[
-        (Profile::Mixed, "mixed", "Of twelve seeds, nine are protocol, two service and one lifecycle"),
-        (Profile::Protocol, "protocol", "Short runs on a few keys, with dense crashes, partitions and lost syncs"),
-        (Profile::Service, "service", "All faults and features: etcd's clients, users, locks, watches, archives"),
-        (Profile::Lifecycle, "lifecycle", "Wiped, copied and lost machines, takeovers, and an operator who repairs"),
-        (Profile::Long, "long", "An hour with the shipped timeouts, in bursts and quiet; nothing may leak"),
-        (Profile::Beyond, "beyond", "More damage than can be survived; checks safety only"),
+        (Profile::Mixed, "mixed", "A mix of profiles: 9 in 12 seeds use protocol, 2 service and 1 lifecycle"),
+        (Profile::Protocol, "protocol", "Short runs on a few keys, with frequent crashes, partitions and lost syncs"),
+        (Profile::Service, "service", "All faults and features: etcd clients, users, locks, watches, backups"),
+        (Profile::Lifecycle, "lifecycle", "Wiped, copied and lost machines, which a simulated operator recovers"),
+        (Profile::Long, "long", "An hour of busy and idle periods with the default timeouts, to find leaks"),
+        (Profile::Beyond, "beyond", "More disk corruption than a cluster can survive; checks only safety"),
         (Profile::Calm, "calm", "No faults"),
-        (Profile::Perf, "perf", "No faults and a large workload, to time the simulator"),
+        (Profile::Perf, "perf", "No faults and a large workload, to measure the simulator's speed"),
         (Profile::Overload, "overload", "Tight resources, and a load that exceeds them"),
         (Profile::Slow, "slow", "All links, disks or processors are slow"),
-        (Profile::Failover, "failover", "Like protocol, and each run ends with timed failovers if it can"),
-        (Profile::Sites, "sites", "Like protocol or service, and members always have roles. Many runs lose a zone"),
+        (
+            Profile::Failover,
+            "failover",
+            "Like protocol, and measures failover times at the end of each run if possible",
+        ),
+        (Profile::Sites, "sites", "Like protocol or service, with member roles. Many runs lose a whole zone"),
     ];
 
     /// The name on the command line.

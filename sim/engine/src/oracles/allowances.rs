@@ -64,10 +64,10 @@ impl Usage {
             Some(&Rejection::RateLimited { limit, .. })
                 if rate != Some(limit) || self.sent_until <= now + BURST_DURATION =>
             {
-                Err("refuses a request within the user's rate")
+                Err("rejects a request within the user's rate")
             }
             Some(&Rejection::TooManyWatches { limit }) if watches_max != Some(limit) || self.watches <= limit => {
-                Err("refuses a watch within the user's limit")
+                Err("rejects a watch within the user's limit")
             }
             None if self.read_until > now + BURST_DURATION => Err("admits a read beyond the user's rate"),
             _ => Ok(()),
@@ -121,7 +121,7 @@ impl Allowances {
             && state.authorize(caller, Action::Use(ClusterPermission::Monitor)).is_err()
         {
             event.tally().coverage.insert(CoveragePoint::PermissionsOutdated);
-            result = result.and(rejection.map(drop).ok_or("trusts its copy of the rights for too long"));
+            result = result.and(rejection.map(drop).ok_or("trusts its copy of the permissions for too long"));
         }
         result.or_else(|problem| {
             event.violation(Oracle::Permissions, format!("{id} {problem}: {request} of {}", request.caller))

@@ -186,7 +186,7 @@ fn describe_briefly(event: &Event<'_>, illegal: &Illegal) -> String {
         format!("c{}.{} ({}{revision})", record.client, record.number, picture::label(operation))
     };
     let operations: Vec<String> = BTreeSet::from_iter(&illegal.operations).into_iter().map(describe).collect();
-    format!("no single store could have given these answers: {}", operations.join(", "))
+    format!("no single store could have given these replies: {}", operations.join(", "))
 }
 
 fn reply_of(reply: &CommandReply) -> &[u8] {

@@ -347,7 +347,7 @@ impl ModelCheck {
             else {
                 let request = request_text(&write.request);
                 let callers = &write.callers;
-                let text = format!("executes `{request}` at {index} against the rights of {callers:?}");
+                let text = format!("executes `{request}` at {index} against the permissions of {callers:?}");
                 return Err(Mismatch(Oracle::Permissions, text));
             };
             // The attempts of a write may have different authors. The caller in the batch shows which attempt was
@@ -432,7 +432,7 @@ impl ModelCheck {
                 let agrees = |state: &State| self.model.rejection(state, request).as_ref() == Some(rejection);
                 if !self.states_during(applied_range).any(agrees) {
                     let request = request_text(request);
-                    return Err(format!("refuses `{request}`, although the model does not: {rejection}"));
+                    return Err(format!("rejects `{request}`, although the model does not: {rejection}"));
                 }
             }
             _ => return Ok(()),
@@ -477,7 +477,7 @@ fn is_summary(summary: &[u8], reply: &[u8]) -> bool {
 fn describe_mismatch(request: &[u8], actual: (Revision, &[u8]), expected: (Revision, &[u8])) -> String {
     let text = |(revision, reply)| format!("{} at revision {revision}", format_for_violation(&Reply::decode(reply)));
     let request = request_text(request);
-    format!("answers `{request}` with {}; the model gives {}", text(actual), text(expected))
+    format!("replies to `{request}` with {}, but the model replies with {}", text(actual), text(expected))
 }
 
 /// Replaces each list of bytes in the `Debug` form of a value, such as `[107, 49]`, with a string, such as `"k1"`.

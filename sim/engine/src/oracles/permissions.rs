@@ -189,7 +189,8 @@ impl Permissions {
                 |range: &(Index, Index)| self.is_justified(event.model(), sent, response, *range) == Some(false);
             if is_wrong(&range) && execution.is_none_or(is_wrong) {
                 let text = format!(
-                    "{id} sends {caller} a response that contradicts the rights at index {}: {response} (request: {})",
+                    "{id} sends {caller} a response that contradicts the permissions at index {}: {response} \
+                     (request: {})",
                     range.1, sent.0
                 );
                 return event.violation(Oracle::Permissions, text);

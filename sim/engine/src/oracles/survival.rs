@@ -130,7 +130,7 @@ impl Survival {
         sometimes!(event.tally(), ZoneLossSurvived, goes_on);
         sometimes!(event.tally(), ZoneLossStopsCluster, !layout.impact_of_losing(*members).stays_available());
         if goes_on && event.now.since(availability.last_quorum_leader_at()) > bound {
-            let text = format!("the cluster should go on without {zone}, but nobody has led for {bound}");
+            let text = format!("the cluster should stay available without {zone}, but has had no leader for {bound}");
             return event.violation(Oracle::Survival, text);
         }
         Ok(())

@@ -257,7 +257,7 @@ impl Waiters {
         let Some(Wait { waiter, revision, .. }) = overdue else { return Ok(()) };
         let missed_event = match waiter {
             Waiter::Watch { next, .. } => format!("its watch from revision {next} has an event"),
-            Waiter::Recipe(RecipeWait::LockRequest { .. }) => "it is the turn of its claim".to_string(),
+            Waiter::Recipe(RecipeWait::LockRequest { .. }) => "its lock request is next in line".to_string(),
             Waiter::Recipe(RecipeWait::Observer { .. }) => "the election has changed".to_string(),
         };
         let text = format!(

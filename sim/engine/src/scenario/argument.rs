@@ -85,7 +85,7 @@ impl Argument for Target {
         match self {
             Target::Node(node) => check::member(scenario, *node),
             Target::TriggeringMember if !has_trigger => {
-                Err("\"it\" names the node of a triggering event, so it needs \"when\" or \"before\"".into())
+                Err("\"it\" names the member that had the triggering event, so it needs \"when\" or \"before\"".into())
             }
             Target::TriggeringMember | Target::Leader | Target::Follower => Ok(()),
         }
@@ -183,7 +183,7 @@ impl Argument for MessageKind {
 
     fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
         check::require(!matches!(self, Self::Request | Self::Response), || {
-            format!("{self} is no message between members")
+            format!("{self} is not a message between members")
         })
     }
 }

@@ -74,14 +74,14 @@ impl Expectation {
         };
         let within = read_within(rest)?;
         check::require(within.is_some() || rest.is_at_end(), || {
-            "expect takes one word; quote an answer with spaces".into()
+            "expect takes one word; put a value with spaces in quotes".into()
         })?;
         Ok(Some(Self { result, within }))
     }
 
     /// Rejects an expected result that the request can never have.
     pub(super) fn check(&self, action: &Action) -> Result<(), String> {
-        check::require(self.within != Some(Nanos::ZERO), || "within=0s leaves no time for an answer".into())?;
+        check::require(self.within != Some(Nanos::ZERO), || "within=0s leaves no time for a reply".into())?;
         let last = match action {
             Action::Client { command, .. } => command.last_operation(),
             Action::Call { .. } if self.result != Expected::Missing => return Ok(()),

@@ -260,7 +260,7 @@ fn check_workload(scenario: &Scenario) -> Result<(), String> {
     let is_period = |period| (Nanos::secs(1)..=TIME_MAX).contains(&period);
     let periods = [workload.burst, workload.quiet];
     require(periods == [Nanos::ZERO; 2] || periods.into_iter().all(is_period), || {
-        format!("burst and quiet go together, and each is within 1s to {TIME_MAX}")
+        format!("burst and quiet must be set together, and each must be within 1s to {TIME_MAX}")
     })?;
     require(workload.ops <= OPERATIONS_MAX, || format!("ops={} is above {OPERATIONS_MAX}", workload.ops))?;
     require(workload.ops == 0 || scenario.cluster.clients > 0, || "operations need at least one client".into())?;
@@ -286,7 +286,7 @@ fn check_liveness(scenario: &Scenario) -> Result<(), String> {
     let Liveness::StableMembers { nodes, within } = &scenario.liveness else { return Ok(()) };
     time(*within)?;
     require(!scenario.cluster.is_unsafe, || "with \"unsafe\", no member has to recover: remove this line".into())?;
-    require(nodes.is_sorted_by(|a, b| a < b), || "a node of the core is listed twice".into())?;
+    require(nodes.is_sorted_by(|a, b| a < b), || "a member is listed twice in core=".into())?;
     nodes.iter().try_for_each(|node| member(scenario, *node))?;
     let core: NodeSet = scenario.stable_members().into_iter().collect();
     let configurations = scenario.configurations()?;
@@ -381,7 +381,7 @@ pub(crate) fn endpoint(scenario: &Scenario, end: Endpoint) -> Result<(), String>
 
 pub(crate) fn member(scenario: &Scenario, node: NodeId) -> Result<(), String> {
     let nodes = scenario.cluster.nodes;
-    require(node.0 < nodes, || format!("there is no {node}: the cluster has {nodes} nodes, counted from n0"))
+    require(node.0 < nodes, || format!("there is no {node}: the cluster has {nodes} members, counted from n0"))
 }
 
 pub(crate) fn client(scenario: &Scenario, client: u8) -> Result<(), String> {

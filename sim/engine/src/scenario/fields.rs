@@ -238,15 +238,18 @@ macro_rules! record {
 }
 
 record! { Cluster {
-    "nodes" => nodes, "The number of machines. Also written `members`.";
-    "roles" => roles, "The members that are not plain voters, such as `n0:preferred,n2:tiebreaker,n3:reader`.";
+    "nodes" => nodes, "The number of machines. You can also write `members=3`.";
+    "roles" => roles, "The roles of members that are not ordinary voters, such as \
+                       `n0:preferred,n2:tiebreaker,n3:reader`.";
     "quorum" => quorum, "[The quorum system](consistency.md#quorums).";
-    "window" => window, "How many indexes may be in progress.";
-    "clients" => clients, "The number of clients. It grows to include all that send a request.";
+    "window" => window, "How many log entries the leader may replicate at the same time.";
+    "clients" => clients, "The number of clients. If you omit it, the number grows to include every client that sends \
+                           a request.";
     "known_members" => known_members;
     "reach" => reach;
     "quick_start" => quick_start;
-    "lease" => lease, "A leader lease and the clock error that it assumes, such as `400ms/500ppm`.";
+    "lease" => lease, "The duration of the leader's lease and the clock drift that the lease assumes, such as \
+                       `400ms/500ppm`.";
     "session_ttl" => session_ttl;
     "history_bytes" => history_bytes;
     "quota_bytes" => quota_bytes;
@@ -257,12 +260,13 @@ record! { Cluster {
     "wall_clocks" => wall_clocks;
     "capacities" => capacities;
     "upgraded_capacities" => upgraded_capacities;
-    "varied" => is_varied, "Whether each start of a member mixes these options with the shipped ones.";
-    "client_retry" => client_retry, "When a client tries another member.";
+    "varied" => is_varied, "Whether a member starts each time with a random mix of these settings and the defaults.";
+    "client_retry" => client_retry, "How long a client waits for a reply before it tries another member.";
     "client_backoff" => client_backoff;
-    "client_deadline" => client_deadline, "When a client gives up.";
-    "heartbeat" => options.heartbeat, "The interval of heartbeats.";
-    "election_timeout" => options.election_timeout, "The least silence before an election.";
+    "client_deadline" => client_deadline, "How long a client keeps trying a request before it gives up.";
+    "heartbeat" => options.heartbeat, "The time between two heartbeats of the leader.";
+    "election_timeout" => options.election_timeout, "The minimum time without a message from the leader before an \
+                                        election starts.";
     "max_batch" => options.max_batch;
     "max_batch_bytes" => options.max_batch_bytes;
     "batch_interval" => options.batch_interval;
@@ -274,7 +278,7 @@ record! { Cluster {
     "participant_read" => options.participant_read;
     "queue_max" => options.queue_max;
     "reads_max" => options.reads_max;
-    "snapshot_interval" => options.snapshot_interval, "The number of indexes between snapshots.";
+    "snapshot_interval" => options.snapshot_interval, "The number of log entries between two snapshots.";
     "snapshot_growth" => options.snapshot_growth;
     "length" => options.length;
     "length_bytes" => options.length_bytes;
@@ -356,24 +360,25 @@ record! { Links {
     "late_by" => late_by;
     "damage" => corruption, "Corrupted messages, per million.";
     "queue" => queue;
-    "bandwidth" => bandwidth, "Bytes per second; 0 for no limit.";
+    "bandwidth" => bandwidth, "The limit in bytes per second, or 0 for no limit.";
     "buffer" => buffer;
 } }
 
 record! { Disk {
-    "sync" => has_syncs, "With `off`, a power loss undoes all since the member's start or first vote.";
-    "latency" => latency, "The time of a write with its sync.";
+    "sync" => has_syncs, "With `off`, a power loss undoes every write since the member started or first voted.";
+    "latency" => latency, "The time that a write takes, including its sync.";
     "lost" => lost, "Unsynced writes that a power loss discards, per million.";
-    "torn" => torn, "Of the others, those that it tears, per million.";
+    "torn" => torn, "Of the remaining unsynced writes, how many per million are only partly written.";
     "slow" => slow, "Operations that take `slow_by` longer, per million.";
     "slow_by" => slow_by;
-    "beyond" => has_unlimited_corruption, "Allows any damage that members can detect. Needs `liveness off`.";
-    "throughput" => throughput, "Bytes per second; 0 for no limit.";
+    "beyond" => has_unlimited_corruption, "Allows any amount of corruption that members can detect. Requires \
+                                        `liveness off`.";
+    "throughput" => throughput, "The limit in bytes per second, or 0 for no limit.";
 } }
 
 record! { Processor {
-    "message" => message, "The time for each message.";
-    "throughput" => throughput, "Bytes per second; 0 for no limit.";
+    "message" => message, "The CPU time that a member needs to process a message.";
+    "throughput" => throughput, "The limit in bytes per second, or 0 for no limit.";
 } }
 
 record! { Writes {
@@ -383,9 +388,9 @@ record! { Writes {
 } }
 
 record! { Workload {
-    "ops" => ops, "The number of requests of all clients together.";
+    "ops" => ops, "The total number of random requests, for all clients together.";
     "keys" => keys, "The number of keys: `k0`, `k1` and so on.";
-    "reads" => reads, "The share of reads.";
+    "reads" => reads, "The percentage of requests that are reads.";
     "participant" => participant;
     "stale" => stale;
     "deletes" => deletes;
@@ -394,15 +399,15 @@ record! { Workload {
     "value" => value;
     "think" => think_time, "A client's pause between requests.";
     "in_flight" => in_flight;
-    "burst" => burst, "With `quiet`: how long clients work at a time.";
-    "quiet" => quiet, "How long clients begin nothing after each burst.";
-    "watches" => watches, "The watches of each client.";
-    "lockers" => lockers, "The clients that compete for a lock, and write while they hold it.";
+    "burst" => burst, "How long each burst of requests lasts. Requires `quiet`.";
+    "quiet" => quiet, "How long clients send no new requests after each burst.";
+    "watches" => watches, "The number of watches that each client opens.";
+    "lockers" => lockers, "The number of clients that compete for a lock, and write while they hold it.";
     "claim" => lock_kind;
     "observers" => observers;
     "claim_faults" => recipe_client_faults;
     "lease" => lease;
-    "tokens" => tokens, "Whether those writes carry fencing tokens.";
+    "tokens" => tokens, "Whether the writes of lock holders carry fencing tokens.";
     "bank_clients" => bank_clients;
     "random_clients" => random_clients;
     "undo" => undo;
@@ -416,7 +421,7 @@ record! { Workload {
     "users" => users;
     "shared_keys" => shared_keys;
     "user_limits" => user_limits;
-    "etcd_clients" => etcd.clients, "The clients that speak etcd's protocol.";
+    "etcd_clients" => etcd.clients, "The number of clients that use the etcd API.";
     "etcd_calls" => etcd.calls;
     "etcd_watch_requests" => etcd.watch_requests;
     "etcd_lease_calls" => etcd.lease_calls;

@@ -37,6 +37,7 @@ pub mod event;
 pub mod faults;
 pub mod fields;
 mod gateway;
+mod hints;
 pub(crate) mod line;
 pub mod operation;
 pub mod order;

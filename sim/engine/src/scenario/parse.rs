@@ -8,6 +8,7 @@ use super::{
     event::{EventKind, MessageKind, current_name},
     faults,
     fields::{Percent, Record, Value},
+    hints::hint_for_guess,
     line, order,
     tokens::{Token, split},
 };
@@ -90,7 +91,8 @@ impl Reader {
             return self.read_plan_line(line_number, &Condition::Next, tokens);
         }
         let Some(directive) = directives.clone().find(|directive| *directive == name) else {
-            return Err(unknown_token("directive", name, directives.chain(faults::NAMES.iter().copied())));
+            let known = directives.chain(faults::NAMES.iter().copied());
+            return Err(hint_for_guess(name).unwrap_or_else(|| unknown_token("directive", name, known)));
         };
         if directive == "ios-scenario" && !self.is_empty() {
             return Err(format!("\"ios-scenario {FORMAT_VERSION}\" must be the first directive, and occur only once"));
@@ -272,7 +274,7 @@ impl<'a> Tokens<'a> {
     fn expect_end(&self) -> Result<(), String> {
         match self.tokens.first() {
             Some(token) if token.unquoted().is_some_and(|text| text.starts_with("times=")) => {
-                Err("this line cannot repeat; write it several times".into())
+                Err("this action does not support times=; write the line several times instead".into())
             }
             Some(token) => Err(format!("unexpected word: {}", token.to_text())),
             None => Ok(()),
@@ -314,7 +316,7 @@ pub(crate) fn unknown_token<'a>(
             if all.len() > LISTED_NAMES_MAX {
                 return format!("unknown {category} \"{name}\"; see docs/reference/scenarios.md");
             }
-            format!("unknown {category} \"{name}\"; there are {}", all.join(", "))
+            format!("unknown {category} \"{name}\"; expected one of: {}", all.join(", "))
         }
     }
 }
@@ -363,7 +365,7 @@ fn read_expectation(rest: &mut Tokens<'_>) -> Result<Expect, String> {
 fn read_coverage_points(rest: &mut Tokens<'_>) -> Result<Vec<(String, u64)>, String> {
     let mut goals = Vec::new();
     while goals.is_empty() || !rest.is_at_end() {
-        let token = rest.next("a situation or a counter, such as two_leaders or view_changes=2")?;
+        let token = rest.next("a coverage point or a counter, such as two_leaders or view_changes=2")?;
         let (name, count) = token.split_once('=').unwrap_or((token, "1"));
         let count = count.parse().ok().filter(|count| *count > 0);
         let count = count.ok_or_else(|| format!("{token}: expected a count of at least 1"))?;
@@ -473,10 +475,15 @@ pub(crate) fn duration(text: &str) -> Result<Nanos, String> {
 
 pub(crate) fn node(text: &str) -> Result<NodeId, String> {
     check::require(!["leader", "follower"].contains(&text), || {
-        format!("\"{text}\" does not work here: name a member, such as n0 after \"transfer leader n0\"")
+        format!(
+            "\"{text}\" is not allowed here; name a member, such as n0. To make n0 the leader, add the line \
+             \"transfer leader n0\" first"
+        )
     })?;
     let id = text.strip_prefix('n').and_then(|digits| digits.parse().ok());
-    id.filter(|id| *id < NodeId::LIMIT).map(NodeId).ok_or_else(|| format!("\"{text}\" is not a node, such as n0"))
+    id.filter(|id| *id < NodeId::LIMIT)
+        .map(NodeId)
+        .ok_or_else(|| format!("\"{text}\" is not the name of a member, such as n0"))
 }
 
 pub(super) fn kind(text: &str) -> Result<MessageKind, String> {

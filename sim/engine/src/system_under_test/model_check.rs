@@ -114,7 +114,7 @@ fn check_order(operations: &[ClientOperation], executed: &[usize]) -> Result<(),
         !operation.is_read && operation.reply.is_some() && !executed.contains(position)
     };
     match operations.iter().enumerate().find(is_lost) {
-        Some((_, operation)) => Err(format!("{operation} was answered, but never took effect")),
+        Some((_, operation)) => Err(format!("{operation} was acknowledged, but never took effect")),
         None => Ok(()),
     }
 }

@@ -61,7 +61,7 @@ impl World {
             FaultText {
                 label: "rots",
                 trace: format!("{file} rots: {part} {corruption}"),
-                explanation: format!("Bytes of {id} rot, in its {file}: {part}, {corruption}."),
+                explanation: format!("Bit rot corrupts the {file} of {id} (part: {part}, kind: {corruption})."),
             }
         });
         self.outcome.counters.count(match part {

@@ -165,7 +165,7 @@ impl World {
             self.trace_member_fault(id, || FaultText {
                 label: "disk forgets",
                 trace: "disk loses all falsely synced writes".into(),
-                explanation: format!("{id} loses all that its disk has not really synced, and cannot notice that."),
+                explanation: format!("{id} silently loses all data that its disk never synced."),
             });
         }
         let counters = &mut self.outcome.counters;

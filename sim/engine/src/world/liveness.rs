@@ -348,7 +348,7 @@ impl World {
 
     /// Describes the work that did not finish in time.
     fn describe_unfinished_work(&self) -> String {
-        let mut text = String::from("not everything finished in time after the stable members were healed:");
+        let mut text = String::from("the cluster did not finish its work in time after the faults had ended:");
         for client in &self.clients {
             let numbers: Vec<u32> = client.pending.iter().map(|position| self.records[*position].number).collect();
             if !numbers.is_empty() {

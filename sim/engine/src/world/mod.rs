@@ -429,7 +429,9 @@ impl World {
         let is_seen_by_clients = matches!(oracle, Oracle::Assertion | Oracle::Linearizability | Oracle::Lock);
         if self.scenario.cluster.is_unsafe && !is_seen_by_clients {
             if self.client_invisible_violation.is_none() {
-                self.trace(TraceEvent::Remark(format!("The first rule breaks ({oracle}): {text}.")));
+                self.trace(TraceEvent::Remark(format!(
+                    "The check \"{oracle}\" fails, but no client has noticed yet: {text}."
+                )));
                 self.client_invisible_violation = Some(Violation { oracle, time, text });
             }
         } else if self.scenario.refinement != Refinement::Only || oracle == Oracle::Assertion {

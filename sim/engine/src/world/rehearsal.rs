@@ -50,7 +50,7 @@ fn describe_period(writes: &[&Write<'_>], from: Time, until: Time, prefix: &str)
     let longest = waits.map(|write| write.next_ack_at.min(until).since(write.began.max(from))).max();
     match (describe_latencies(writes, from, until), longest.map(format_milliseconds)) {
         (Some(latencies), Some(longest)) => format!("{prefix}longest wait {longest}; {latencies}"),
-        (None, Some(longest)) => format!("stops: no write is done in {longest}"),
+        (None, Some(longest)) => format!("unavailable: no write completes in {longest}"),
         (_, None) => "no client of another zone writes".to_owned(),
     }
 }
@@ -72,7 +72,7 @@ impl World {
             let others: Vec<_> = writes.iter().filter(|write| *write.zone != loss.zone).collect();
             let until = loss.until.unwrap_or(end);
             let next = next_loss(position + 1);
-            rows.push((format!("lose {}", loss.zone), describe_period(&others, loss.from, until, "goes on; ")));
+            rows.push((format!("lose {}", loss.zone), describe_period(&others, loss.from, until, "stays available; ")));
             if until < next && others.iter().any(|write| write.began > until) {
                 rows.push((format!("{} returns", loss.zone), describe_period(&others, until, next, "")));
             }

@@ -280,13 +280,18 @@ impl Recorder {
         self.timeline.batches.entry(batch_name(batch.digest())).or_insert_with(|| {
             let mut texts: Vec<String> = batch.commands().take(LISTED_MAX).map(describe).collect();
             if texts.is_empty() {
-                texts.push(format!("({batch})"));
+                texts.push(describe_batch_without_commands(batch));
             } else if batch.len() > LISTED_MAX {
                 texts.push(format!("(and {} more)", batch.len() - LISTED_MAX));
             }
             texts
         });
     }
+}
+
+/// Only a change of the configuration matters to a reader. The other batches are the bookkeeping of the protocol.
+fn describe_batch_without_commands(batch: &Batch) -> String {
+    if batch.as_change().is_some() { "(configuration)" } else { "(internal)" }.to_string()
 }
 
 fn batch_name(digest: Digest) -> String {

@@ -39,8 +39,8 @@ fn is_watch_response(_: &World, item: &Scheduled) -> bool {
 fn a_waiting_client_must_be_woken_up() {
     for (workload, expected) in [
         (WATCHES, "has an event"),
-        ("workload lockers=3", "the turn of its claim"),
-        ("workload lockers=3 claim=semaphore:2", "the turn of its claim"),
+        ("workload lockers=3", "its lock request is next in line"),
+        ("workload lockers=3 claim=semaphore:2", "its lock request is next in line"),
         ("workload lockers=1 claim=election observers=1", "the election has changed"),
     ] {
         let lines = format!("{CLUSTER}\n{workload}");

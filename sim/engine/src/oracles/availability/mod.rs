@@ -686,8 +686,10 @@ impl Availability {
         if now.since(last_seen_at) > bound {
             let state: Vec<(NodeId, &str, View)> =
                 running.iter().map(|status| (status.node, status.role.name(), status.view)).collect();
-            let text =
-                format!("{healthy} was healthy, but nobody has led for {bound}: {}", format_for_violation(&state));
+            let text = format!(
+                "{healthy} was healthy, but the cluster has had no leader for {bound}: {}",
+                format_for_violation(&state)
+            );
             return event.violation(Oracle::Availability, text);
         }
         // Healthy members need not follow an unhealthy leader, so their bound is measured from the last time at which a
@@ -745,17 +747,17 @@ impl Availability {
             let own_bound = self.response_bound(event, activity.timeout.max(self.tolerance.step));
             let text = if now.since(since(oldest).max(activity.last_led_at)) > own_bound {
                 format!(
-                    "{id} does not lead, but has not answered a request for {own_bound}: {}",
+                    "{id} does not lead, but has not replied to a request for {own_bound}: {}",
                     format_for_violation(&oldest)
                 )
             } else if healthy.contains(id) && now.since(self.leaderless_at) > timeout {
                 format!(
-                    "{healthy} was healthy, but {id} has not answered a request for {timeout}: {}",
+                    "{healthy} was healthy, but {id} has not replied to a request for {timeout}: {}",
                     format_for_violation(&oldest)
                 )
             } else if has_healthy_set && has_waited_longer_than(failover.max(own_bound)) {
                 format!(
-                    "{id} cannot serve, but others can, and it has not answered a request for \
+                    "{id} cannot serve, but others can, and it has not replied to a request for \
                      {failover}: {}",
                     format_for_violation(&oldest)
                 )
@@ -883,7 +885,7 @@ impl Availability {
         }
         let healthy = self.healthy_set(now - bound);
         if healthy.contains(id) && self.last_leader.0.is_some_and(|leader| healthy.contains(leader)) {
-            let text = format!("{healthy} was healthy, but {id} has refused every {kind:?} for {bound}: {rejection}");
+            let text = format!("{healthy} was healthy, but {id} has rejected every {kind:?} for {bound}: {rejection}");
             return event.violation(Oracle::Availability, text);
         }
         Ok(())

@@ -55,10 +55,10 @@ fn keep_rejecting(oracle: &mut Availability, event: &Event<'_>) -> Verdict {
 #[test]
 fn healthy_set_must_elect_a_leader_and_respond() {
     let rules: [(&str, TestSteps); 4] = [
-        ("nobody has led", |oracle, event| check_with_followers(oracle, event, 0)),
+        ("has had no leader", |oracle, event| check_with_followers(oracle, event, 0)),
         ("has not followed its leader", |oracle, event| check_with_followers(oracle, event, 2)),
-        ("but n0 has refused every Command", keep_rejecting),
-        ("healthy, but n0 has not answered", |oracle, event| {
+        ("but n0 has rejected every Command", keep_rejecting),
+        ("healthy, but n0 has not replied", |oracle, event| {
             check_with_followers(oracle, event, 3)?;
             never_respond(oracle, event, LEADER)
         }),
@@ -73,7 +73,7 @@ fn healthy_set_must_elect_a_leader_and_respond() {
 #[test]
 fn follower_must_respond_even_without_a_healthy_set() {
     let text = violation_text(&[0, 1, 2], |oracle, event| never_respond(oracle, event, NodeId(1))).unwrap();
-    assert!(text.contains("does not lead, but has not answered"), "{text}");
+    assert!(text.contains("does not lead, but has not replied"), "{text}");
 }
 
 #[test]

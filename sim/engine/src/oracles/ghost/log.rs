@@ -171,7 +171,10 @@ impl Log {
             let prefix = self.prefix;
             return Err((
                 Oracle::Window,
-                format!("{view} proposes {index}, but the chosen prefix ends at {prefix}: the window ends at {limit}"),
+                format!(
+                    "the leader of view {view} proposes index {index}, but the log is chosen only up to {prefix}, so \
+                     the window ends at {limit}"
+                ),
             ));
         }
         self.record_proposal(view, index, digest)?;
@@ -190,8 +193,8 @@ impl Log {
                 return Err((
                     Oracle::Agreement,
                     format!(
-                        "{index}: {view} proposes {digest}; {conflicting} \
-                         may be chosen in {below}, by {acceptors}"
+                        "the leader of view {view} proposes batch {digest} at index {index}, but batch {conflicting} \
+                         may be chosen there in view {below}, by {acceptors}"
                     ),
                 ));
             }
@@ -260,8 +263,8 @@ impl Log {
             Some(first) => Err((
                 Oracle::Application,
                 format!(
-                    "{node} after {index}: batch {}, log time {}, state {:016x}; elsewhere batch {}, log time {}, \
-                     state {:016x}",
+                    "{node} executes index {index} with batch {}, log time {} and state {:016x}, but an earlier \
+                     execution had batch {}, log time {} and state {:016x}",
                     outcome.digest,
                     outcome.log_time,
                     outcome.state_hash,
@@ -278,7 +281,10 @@ impl Log {
         let slot = &mut self.slots[position];
         let lowest = match slot.chosen {
             Some((_, other)) if other != digest => {
-                let text = format!("{index}: {digest} is chosen in {view}, but {other} was chosen before");
+                let text = format!(
+                    "batch {digest} is chosen at index {index} in view {view}, but batch {other} was chosen there \
+                     before"
+                );
                 return Err((Oracle::Agreement, text));
             }
             Some((lowest, _)) => lowest.min(view),
@@ -289,7 +295,11 @@ impl Log {
         {
             return Err((
                 Oracle::Agreement,
-                format!("{index}: {digest} is chosen in {lowest}, but {} had proposed {}", other.view, other.digest),
+                format!(
+                    "batch {digest} is chosen at index {index} in view {lowest}, but the leader of view {} had \
+                     proposed batch {} there",
+                    other.view, other.digest
+                ),
             ));
         }
         while let Some((_, digest)) = self.slot(self.prefix.next()).and_then(|slot| slot.chosen) {
@@ -308,7 +318,10 @@ impl Log {
             if proposal.digest != digest {
                 return Err((
                     Oracle::Proposal,
-                    format!("{index}: {view} proposes {digest} here and {} elsewhere", proposal.digest),
+                    format!(
+                        "the leader of view {view} proposes both batch {digest} and batch {} at index {index}",
+                        proposal.digest
+                    ),
                 ));
             }
             return Ok(proposal);
@@ -316,7 +329,10 @@ impl Log {
         if let Some((lower, chosen)) = slot.chosen.filter(|(lower, chosen)| view > *lower && *chosen != digest) {
             return Err((
                 Oracle::Agreement,
-                format!("{index}: {view} proposes {digest}, but {chosen} is already chosen in {lower}"),
+                format!(
+                    "the leader of view {view} proposes batch {digest} at index {index}, but batch {chosen} was \
+                     already chosen there in view {lower}"
+                ),
             ));
         }
         slot.proposals.push(Proposal { view, digest, accepted: NodeSet::EMPTY, forgotten: NodeSet::EMPTY });

@@ -304,7 +304,12 @@ impl MemberModel {
         };
         if promised < self.promised {
             let durable = self.promised;
-            return Err((Oracle::Promise, format!("{node} opens with promise {promised}; {durable} was durable")));
+            return Err((
+                Oracle::Promise,
+                format!(
+                    "{node} starts with a promise of view {promised}, but its promise of view {durable} was durable"
+                ),
+            ));
         }
         if incarnation <= self.incarnation {
             let durable = self.incarnation;
@@ -350,7 +355,7 @@ impl MemberModel {
         if index != self.volatile.applied.next() {
             let node = self.node;
             let applied = self.volatile.applied;
-            return Err((Oracle::Application, format!("{node} executes {index} right after {applied}")));
+            return Err((Oracle::Application, format!("{node} executes index {index} right after index {applied}")));
         }
         self.volatile.applied = index;
         Ok(())
@@ -425,8 +430,8 @@ impl DurableEntry {
 impl std::fmt::Display for DurableEntry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (self.committed, self.accepted) {
-            (Some(digest), _) => write!(f, "committed {digest}"),
-            (None, Some((view, digest))) => write!(f, "accepted {digest} in {view}"),
+            (Some(digest), _) => write!(f, "committed batch {digest}"),
+            (None, Some((view, digest))) => write!(f, "accepted batch {digest} in view {view}"),
             (None, None) => f.write_str("nothing"),
         }
     }
@@ -436,8 +441,8 @@ impl std::fmt::Display for DurableEntry {
 pub fn describe(reported: Option<ReportedEntry>) -> String {
     let Some(reported) = reported else { return "absent".to_string() };
     let mut text = match reported.accepted {
-        Some((_, digest)) if reported.committed => format!("committed {digest}"),
-        Some((view, digest)) => format!("accepted {digest} in {view}"),
+        Some((_, digest)) if reported.committed => format!("committed batch {digest}"),
+        Some((view, digest)) => format!("accepted batch {digest} in view {view}"),
         None => "without a batch".to_string(),
     };
     if let Some(unknown) = reported.unknown {

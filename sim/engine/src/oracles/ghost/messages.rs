@@ -397,7 +397,7 @@ impl Ghost {
                 let Some(effect) = self.effects.get_mut(&(*session, *sequence)) else {
                     return Err((
                         Oracle::Once,
-                        format!("{node} answers request {sequence} of {session}, which never took effect"),
+                        format!("{node} replies to request {sequence} of {session}, which never took effect"),
                     ));
                 };
                 let index = effect.index;
@@ -407,7 +407,8 @@ impl Ghost {
                     return Err((
                         Oracle::Once,
                         format!(
-                            "{node} answers request {sequence} of {session} differently than it was answered before"
+                            "{node} replies to request {sequence} of {session} with a result that differs from an \
+                             earlier reply"
                         ),
                     ));
                 }
@@ -460,7 +461,10 @@ impl Ghost {
         }
         Err((
             Oracle::Read,
-            format!("{node} answers a read from the state after {applied}; {executed} was executed before the read"),
+            format!(
+                "{node} serves a read from the state after index {applied}, but index {executed} was executed before \
+                 the read"
+            ),
         ))
     }
 
@@ -496,7 +500,7 @@ impl Ghost {
     fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), PropertyViolation> {
         self.check_read_is_current(node, read)?;
         let Some(view) = self.members[usize::from(node.0)].volatile.last_led_view else {
-            return Err((Oracle::Read, format!("{node} answers a read without ever having led")));
+            return Err((Oracle::Read, format!("{node} serves a read without ever having led")));
         };
         let VolatileState { lease_used_at, reads_confirmed_before, .. } = &self.members[usize::from(node.0)].volatile;
         if lease_used_at.is_some_and(|used_at| used_at >= read.arrival_event)
@@ -512,8 +516,9 @@ impl Ghost {
         if self.log.epochs().range_of(view.epoch())?.quorums.is_phase2_quorum(followers) {
             return Ok(());
         }
-        let text =
-            format!("{node} answers a read in {view}, but only {followers} followed that view after the read arrived");
+        let text = format!(
+            "{node} serves a read in view {view}, but only {followers} followed that view after the read arrived"
+        );
         Err((Oracle::Read, text))
     }
 
@@ -603,7 +608,7 @@ impl Ghost {
         if read.arrival_event < self.members[usize::from(node.0)].volatile.read_index_covers_before {
             return Ok(());
         }
-        Err((Oracle::Read, format!("{node} answers a read that no leader has confirmed since it arrived")))
+        Err((Oracle::Read, format!("{node} serves a read that no leader has confirmed since it arrived")))
     }
 
     /// Checks a reply that reports the effect of `index`. The log up to that index must be chosen, and `node` must have

@@ -29,13 +29,18 @@ impl Ghost {
         if view.epoch() > entered_epoch {
             return Err((
                 Oracle::Epoch,
-                format!("{node} accepts {index} in {view}, but has durably entered only epoch {entered_epoch}"),
+                format!(
+                    "{node} accepts index {index} in view {view}, but has durably entered only epoch {entered_epoch}"
+                ),
             ));
         }
         if is_new && view < promise_sent {
             return Err((
                 Oracle::Acceptance,
-                format!("{node} accepts {digest} at {index} in {view} after it has promised {promise_sent}"),
+                format!(
+                    "{node} accepts batch {digest} at index {index} in view {view}, after it has promised view \
+                     {promise_sent}"
+                ),
             ));
         }
         Ok(())
@@ -122,7 +127,10 @@ impl Ghost {
         }
         Err((
             Oracle::Durability,
-            format!("{node} {action} {digest} at {index} in {view}, which is not durable on its disk"),
+            format!(
+                "{node} {action} batch {digest} at index {index} in view {view}, but the batch is not durable on its \
+                 disk"
+            ),
         ))
     }
 
@@ -142,10 +150,14 @@ impl Ghost {
         self.checks.count(Oracle::Commit);
         match self.log.chosen(index) {
             Some(chosen) if chosen == digest => Ok(()),
-            Some(chosen) => {
-                Err((Oracle::Commit, format!("{node} {action} {digest} at {index}; {chosen} is chosen there")))
-            }
-            None => Err((Oracle::Commit, format!("{node} {action} {digest} at {index}; nothing is chosen there"))),
+            Some(chosen) => Err((
+                Oracle::Commit,
+                format!("{node} {action} batch {digest} at index {index}, but batch {chosen} is chosen there"),
+            )),
+            None => Err((
+                Oracle::Commit,
+                format!("{node} {action} batch {digest} at index {index}, but nothing is chosen there"),
+            )),
         }
     }
 
@@ -164,7 +176,9 @@ impl Ghost {
         }
         Err((
             Oracle::Floor,
-            format!("{node} ({usage}) has commit index {commit_index}; the chosen prefix ends at {prefix}"),
+            format!(
+                "{node} ({usage}) has commit index {commit_index}, but the log is chosen only up to index {prefix}"
+            ),
         ))
     }
 
@@ -214,13 +228,15 @@ impl Ghost {
             Some(outcome) => Err((
                 Oracle::Application,
                 format!(
-                    "{node} {action} state {state_hash:016x} at {index}; executing the log gives {:016x}",
+                    "{node} {action} state {state_hash:016x} at index {index}, but executing the log gives state \
+                     {:016x}",
                     outcome.state_hash
                 ),
             )),
-            None => {
-                Err((Oracle::Application, format!("{node} {action} a state at {index}, which nobody has executed")))
-            }
+            None => Err((
+                Oracle::Application,
+                format!("{node} {action} a state at index {index}, which no member has executed"),
+            )),
         }
     }
 
@@ -273,7 +289,7 @@ impl Ghost {
         if self.log.epochs().range_of(view.epoch())?.quorums.is_phase1_quorum(promised) {
             return Ok(());
         }
-        Err((Oracle::Leadership, format!("{node} leads {view}, which only {promised} have promised durably")))
+        Err((Oracle::Leadership, format!("{node} leads view {view}, which only {promised} have promised durably")))
     }
 
     /// Checks an identity record that has become durable. If it enters a new epoch, the member must hold every batch
@@ -334,7 +350,7 @@ impl Ghost {
         if length <= limit {
             return Ok(());
         }
-        Err((Oracle::Bounds, format!("{node}: {name} holds {length}, its bound is {limit}")))
+        Err((Oracle::Bounds, format!("{node}: {name} holds {length}, but its limit is {limit}")))
     }
 
     /// Checks that a leader may rely on its lease for a read that has just arrived. Two conditions must hold. First,

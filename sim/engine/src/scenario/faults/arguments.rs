@@ -72,8 +72,9 @@ impl GroupElement {
         let role = [GroupElement::Leader, GroupElement::Follower, GroupElement::Rest]
             .into_iter()
             .find(|role| role.to_string() == name);
-        role.or(Endpoint::parse(name).ok().map(GroupElement::Named))
-            .ok_or_else(|| format!("\"{name}\" is not in a partition such as: leader follower c0 | n3 rest"))
+        role.or(Endpoint::parse(name).ok().map(GroupElement::Named)).ok_or_else(|| {
+            format!("\"{name}\" cannot be part of a partition; write for example: leader follower c0 | n3 rest")
+        })
     }
 }
 
@@ -209,7 +210,7 @@ pub enum Corruption {
 }
 
 impl Keyword for Corruption {
-    const DESCRIPTION: &'static str = "kind of damage";
+    const DESCRIPTION: &'static str = "kind of corruption";
     const WORDS: &'static [(&'static str, Self)] = &[
         ("bit", Corruption::Bit),
         ("whole", Corruption::RandomBytes),

@@ -21,6 +21,7 @@ use super::{
     argument::Argument,
     assertion::{Expectation, LeaderExpectation},
     check,
+    hints::hint_for_guess,
     operation::LockAction,
     parse::{Tokens, unknown_token},
 };
@@ -89,175 +90,183 @@ macro_rules! faults {
 
 // A second word in a name selects one of several faults with the same first word; `cX` stands for any client.
 faults! {
-    /// Lets time pass before the next line without a condition.
+    /// Waits before the next line that has no condition.
     "wait" Wait { time: Nanos }
         example "wait 1s"
-    /// Asserts who leads.
+    /// Asserts which member is the leader.
     "expect leader" ExpectLeader { leaders: LeaderExpectation }
         example "expect leader any within=1s"
 
-    /// Kills a node's process. With `power`, the machine loses power: unsynced writes may be lost, and no connection is
-    /// closed. The node restarts after `for`.
+    /// Kills a member's process. With `power`, the machine loses power instead, so unsynced writes may be lost and
+    /// connections are not closed. With `for`, the member restarts after that time.
     "crash" Crash { node: Target, crash_kind: CrashKind, restart_after: Option<Nanos> }
         example "crash leader power for=1s"
     /// Crashes the whole cluster at once.
     "crash all" CrashAll { crash_kind: CrashKind, restart_after: Option<Nanos> }
         example "crash all power for=100ms"
-    /// Requests an orderly shutdown. A leader hands over its leadership first. `for` counts from the end of
-    /// the shutdown.
+    /// Shuts a member down gracefully. A leader first transfers its leadership. With `for`, the member restarts that
+    /// long after the shutdown has finished.
     "stop" Stop { node: Target, restart_after: Option<Nanos> }
         example "stop leader for=1s"
-    /// An operator tells a node to hand over its leadership. Without a second node, it chooses its successor.
+    /// Tells the leader to transfer its leadership. If you do not name a second member, the leader chooses its
+    /// successor.
     "transfer" Transfer { node: Target, to: Option<NodeId> }
         example "transfer leader"
-    /// Starts a node that is down. A role means the member that had it when it went down.
+    /// Starts a member that is down. Here, `leader` or `follower` means the member that had this role when it went
+    /// down.
     "restart" Restart { node: Target }
         example "crash leader\nrestart leader"
-    /// Installs the new program, which the node runs from its next start on.
+    /// Installs the new version. The member runs it from its next start.
     "upgrade" Upgrade { node: Target }
         example "upgrade n0\nstop n0 for=10ms"
-    /// Installs the old program: Ios with a lower level, and the old type of an upgrade of your own service. A node
-    /// that is healed, or whose cluster has gone beyond that program, gets the new one.
+    /// Installs the old version: Ios with a lower feature level and, if you test an upgrade of your own service, its
+    /// old type. The member gets the new version again when the simulator ends its faults, or when the cluster no
+    /// longer supports the old version.
     "downgrade" Downgrade { node: Target }
         example "downgrade n0\nstop n0 for=10ms"
-    /// The node processes no input. Messages and disk completions wait, and time continues.
+    /// Freezes a member, as SIGSTOP does. Its messages and disk results wait, while time continues.
     "pause" Pause { node: Target, fault_duration: FaultDuration }
         example "pause leader for=1s"
-    /// Ends a pause. A role means the member that had it then.
+    /// Ends a pause. Here, `leader` or `follower` means the member that had this role when it was paused.
     "resume" Resume { node: Target }
         example "pause leader\nwait 2s\nresume leader"
 
-    /// Messages from one group to another are lost from now on. Endpoints that are not in any group are not affected.
-    /// With `oneway` after the groups, only messages to later groups are lost.
+    /// Drops all messages between the groups. Members and clients that are in no group are not affected. With `oneway`
+    /// after the groups, only messages from a group to a group on its right are dropped.
     "partition" Partition { sides: PartitionGroups, fault_duration: FaultDuration }
         example "partition leader follower c0 | rest for=1s"
-    /// Cuts a node off from all other members and from clients, in both directions.
+    /// Cuts a member off from all other members and from clients, in both directions.
     "isolate" Isolate { node: Target, fault_duration: FaultDuration }
         example "isolate leader for=1s"
-    /// Messages sent on these links are lost from now on. Shapes that groups cannot express (a ring, a chain, a random
-    /// graph) are written as lists of links.
+    /// Drops all messages on these one-way links. Use it for partitions that groups cannot express, such as a ring or a
+    /// chain.
     "cut" Cut { links: Vec<(Endpoint, Endpoint)>, fault_duration: FaultDuration }
         example "cut n0>n1 n1>n2 for=100ms times=3 gap=50ms"
-    /// Messages on these links wait, including those already in flight, and arrive in order and all at once when the
-    /// clog ends. Opening connections and detecting broken ones are not affected.
+    /// Holds back the messages on these links, including messages in flight. When the fault ends, they arrive all at
+    /// once and in order. Opening connections and detecting broken ones are not affected.
     "clog" Clog { links: Vec<(Endpoint, Endpoint)>, fault_duration: FaultDuration }
         example "clog n0>n1 for=1s"
     /// Ends every partition, isolation, cut and clog.
     "heal" Heal {}
         example "isolate leader\nheal"
-    /// Draws new priorities, which decide how long messages are delayed. Requires the directive `order priorities`.
+    /// Chooses new random priorities, which determine how long messages are delayed. Requires the directive `order
+    /// priorities`.
     "rerank" Rerank {}
         example "order priorities links step=20ms\nrerank"
 
-    /// Every operation of the `disk`, or every message on the `links` of the node, takes this much longer.
+    /// Adds this delay to every operation of the member's `disk`, or to every message on the member's `links`.
     "slow" SlowDown { node: Target, component: Component, delay: Nanos, fault_duration: FaultDuration }
         example "slow leader disk 40ms for=1s"
-    /// The next disk operation that completes on the node fails with an I/O error. That operation's writes are
-    /// readable, but no later sync makes them durable. The node stops itself; `for` counts from then.
+    /// Makes the member's next disk operation fail with an I/O error. That operation's writes are readable, but no
+    /// later sync makes them durable. The member stops itself. With `for`, it restarts that long after it has stopped.
     "fail" FailDisk { node: Target, restart_after: Option<Nanos> }
         example "fail leader for=1s\nc0 put k a"
-    /// The node's disk has no space for a new file or a longer one. Creating a file fails and can leave a partial file.
+    /// Fills the member's disk, so that no file can be created or extended. Creating a file fails and can leave a
+    /// partial file.
     /// If several such faults overlap, the disk has space again as soon as one of them ends.
     ///
-    /// With `blocked`, the disk accepts no writes at all, as after its directory was deleted or unmounted. The driver
-    /// notifies the node, and operations in progress wait until the fault ends.
+    /// With `blocked`, the disk accepts no writes at all, as after its directory was deleted or unmounted. The member
+    /// is notified, and operations in progress wait until the fault ends.
     "full" FillDisk { node: Target, blocked: Blocked, fault_duration: FaultDuration }
         example "full n0 for=1s"
-    /// Damages durable bytes of a node, within the *fault budget*: only where the protocol promises to survive the
-    /// damage. If the disk has no such bytes, the fault has no effect and does not count as
-    /// fired. A node notices the damage only at its next start. Without `index`, the record is chosen at random.
+    /// Corrupts data on a member's disk. The simulator corrupts only data whose loss the protocol promises to survive,
+    /// a limit that is called the *fault budget*. If the disk has no such data, the fault has no effect. The member
+    /// notices the corruption when it next reads the data, for example at its next start. Without `index`, the record
+    /// is chosen at random.
     "rot" BitRot { node: Target, part: BitRotPart, index: Option<Index>, corruption: Corruption }
         example "c0 put k a\nwait 100ms\nrot n0 body bit"
-    /// All unreadable bytes of a node become readable again. The next start may then recover other records than those
-    /// that earlier starts relied on, so the fault budget treats this like damage.
+    /// Makes all unreadable bytes of a member readable again. The next start may then recover different records than
+    /// earlier starts did, so the fault budget treats this fault like corruption.
     "mend" MakeReadable { node: Target }
         example "rot n0 identity unreadable\nmend n0"
-    /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
-    /// be a *stable member*: one that must make progress in the liveness phase. Before the cluster is bootstrapped,
+    /// Cuts the machine's power and erases its disk. The member must refuse to start from then on. So it cannot be a
+    /// *stable member*, which is a member that has to recover after the faults end. Before the cluster is bootstrapped,
     /// this fault has an effect only if the scenario sets `disk beyond=on`.
     "wipe" WipeDisk { node: Target }
         example "wipe n0"
-    /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
-    /// undoes every write made since the fault began. Allowed only if the quorums would still intersect as required
+    /// Makes the disk report syncs that it does not perform. If the power fails before the member's next restart, every
+    /// write since the start of this fault is lost. Allowed only if the quorums would still intersect as required
     /// without this member.
     "lie" FakeSyncs { node: Target }
         example "unsafe\nlie n0"
-    /// Copies the node's data directory, as a program that reads its files would see it at that moment.
+    /// Copies the member's data directory, as `cp` would see it at that time. `restore` uses the copy.
     "copy" CopyDisk { node: Target }
         example "copy leader"
-    /// The machine loses power, the copy made by `copy` replaces the contents of its disk, and the node starts from
-    /// that copy. This is allowed in two cases:
-    ///
-    /// - The restore is undetectable, and the quorums would still intersect as required without this member.
-    /// - Every other running member knows a later incarnation of the node. The node then has to stop itself, so it
-    ///   cannot be a stable member.
+    /// Cuts the machine's power, and starts the member from the copy that `copy` has made. This is allowed in two
+    /// cases. In the first case, the restore is undetectable, and the quorums would still intersect as required without
+    /// this member. In the second case, every other running member knows of a later start of the member. The member
+    /// then has to stop itself, so it cannot be a stable member.
     "restore" RestoreDisk { node: Target }
         example "unsafe\nat 1s copy n0\nrestore n0"
-    /// A second process starts from a copy of the running node's disk. It ends with the node at the latest.
+    /// Starts a second process from a copy of a running member's disk. The clone exits when the original does, or
+    /// earlier.
     "clone" CloneMember { node: Target }
         example "at 1s clone n0"
-    /// Sets the rate error of the node's clock, in parts per million.
+    /// Makes the member's clock run fast or slow, by this many parts per million.
     "skew" Skew { node: Target, ppm: Ppm }
         example "skew leader -400"
 
-    /// A client processes no input.
+    /// Freezes a client.
     "pause cX" PauseClient { client: ClientId, fault_duration: FaultDuration }
         example "pause c0 for=1s"
-    /// All connections of a client break. It opens new ones and continues.
+    /// Breaks all connections of a client. The client reconnects and continues.
     "disconnect" Disconnect { client: ClientId }
         example "disconnect c0"
-    /// A client's process dies, and its pending operations end with an unknown outcome. A new process with a new
+    /// Kills a client's process, so its pending operations end with an unknown outcome. A new process with a new
     /// session replaces it.
     "crash cX" CrashClient { client: ClientId }
         example "crash c0"
-    /// A client's process ends in an orderly way: it completes its operations and closes its session. Then a new
+    /// Shuts a client down gracefully. The client completes its operations and closes its session. Then a new
     /// process replaces it.
     "close" CloseClient { client: ClientId }
         example "close c0"
 
-    /// The clock of the node's machine jumps, and jumps the other way when the fault ends. The driver never passes a
-    /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,
+    /// Makes the clock of the member's machine jump, and jump the other way when the fault ends. As on a real server,
+    /// the member never sees time go back. After a jump backward, the member's time stands still,
     /// apart from one nanosecond each time the clock is read, until the machine's clock has caught up.
     "jump" Jump { node: Target, shift: ClockShift, fault_duration: FaultDuration }
         example "jump leader -2s"
-    /// The time of day on these machines is set wrong by this much. It is corrected when the fault ends.
+    /// Shifts the time of day on these machines by this much, until the fault ends.
     "date" SetDate { shift: ClockShift, nodes: NodeSet, fault_duration: FaultDuration }
         example "date -45s n0 n1 for=1s"
 
-    /// An operator queries the status of a node, and sends it requests that it must refuse.
+    /// Queries the status of a member, and sends it invalid requests that it must reject.
     "inspect" Inspect { node: Target }
         example "inspect leader"
-    /// The node reports wrong hashes of its state, as if its memory were damaged.
+    /// Makes the member report wrong hashes of its state, as if its memory were corrupted.
     "miscount" ReportWrongHashes { node: Target, fault_duration: FaultDuration }
         example "miscount follower for=1s"
-    /// A bit of a current or past value flips in the memory of the node. If the node stops, it is restarted.
+    /// Flips a bit of a current or past value in the member's memory. If the member stops, it is restarted.
     "flip" FlipBit { node: Target }
         example "c0 put k a\nflip leader"
-    /// All nodes learn of a view with this round, so that the next leaders have views above it.
+    /// Tells all members of a view with this round number, so that later leaders have higher views.
     "outbid" Outbid { round: Round }
         example "outbid 100"
-    /// A leader is rejected, as by a peer that has promised a higher view in memory. If a quorum follows the leader, it
-    /// moves to a view above that one, and keeps its requests.
+    /// Sends the leader a rejection, as if a peer had promised a higher view in memory. If a quorum still follows the
+    /// leader, the leader moves to an even higher view and keeps its pending requests.
     "reject" Reject { node: Target }
         example "reject leader"
-    /// From now on, members get old messages of this kind again, once they have restarted or promised another view. The
-    /// copies arrive just before new messages of the kind, so when the member is likely to wait for one.
+    /// Delivers old messages of this kind again to members that have since restarted or promised another view. Each
+    /// copy arrives just before a new message of the same kind, when the member is likely to be waiting for such a
+    /// message.
     "echo" Echo { kind: MessageKind }
         example "echo Promise"
-    /// An operator requests a configuration change at a node. Only a leader accepts it, and only if no other change is
+    /// Requests a configuration change at a member. Only a leader accepts the request, and only if no other change is
     /// in progress.
     "change" Change { node: Target, settings: Settings }
         example "at 1s change leader quorum=all-in"
-    /// The machine loses power and all data on its disk. An empty disk joins the cluster instead. At each repetition of
-    /// the fault, an operator asks the leader to promote the new disk to voter. Without `times`, it never votes.
+    /// Cuts the machine's power and replaces its disk. The member rejoins with an empty disk. At each repetition of the
+    /// fault, an operator asks the leader to make the member a voter again. Without `times`, the member never votes
+    /// again.
     "replace" Replace { node: Target, fault_duration: FaultDuration }
         example "replace n0 for=100ms times=5"
-    /// Like `replace`, but the new disk asks for the vote itself, once the old disk has been silent that long.
+    /// Works like `replace`, but the member itself asks to become a voter, once its old disk has been silent for this
+    /// long.
     "replace auto" AutoReplace { node: Target, after: Nanos }
         example "at 1s replace auto n0 200ms"
-    /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
-    /// spare machines join with empty disks, a leader that is to be removed hands over its leadership, and the change
-    /// is requested. A change is requested only if the stable members would still form a quorum for each phase.
+    /// Changes the membership to these machines, by one step at each repetition of the fault. Spare machines join with
+    /// empty disks, a leader that is to be removed transfers its leadership, and then the change is requested. A change
+    /// is requested only if the stable members would still form a quorum for each phase.
     "members" Members { nodes: NodeSet, fault_duration: FaultDuration }
         example "cluster members=4 spares=1\nmembers n1 n2 n3 for=100ms times=5"
     /// Repeats `change leader` until the cluster reaches the given epoch (through this change or any other), or until
@@ -265,32 +274,35 @@ faults! {
     "reconfigure" Reconfigure { retry: Retry, settings: Settings }
         example "reconfigure until=1 every=50ms window=4"
 
-    /// Restarts a machine with another command line: `new`, `existing` or `auto`, and optionally machines, `token=N`,
-    /// `opening=DURATION` (the time to read the directory), `moved` and `renamed` (a copy uses the address and the
-    /// name of its own machine), `force` and `repeat`, in this order.
+    /// Restarts a machine with another command line. The mode `new`, `existing` or `auto` comes first. These options
+    /// may follow, in this order: a list of machines, `token=N`, `opening=DURATION` (how long it takes to read the data
+    /// directory), `moved` and `renamed` (a copied directory uses the address or the name of its new machine), `force`
+    /// and `repeat` (`force` applies even if the previous start had it too).
     "start" StartMember { node: Target, command: CommandLine }
         example "lifecycle\nstart n0 new n0 n1 token=7 force"
-    /// Reserves an id for the machine, as `etcdctl member add` does. A voter at its address is removed instead.
+    /// Reserves an id for the machine, as `etcdctl member add` does. If a voter already has the machine's address, that
+    /// voter is removed instead.
     "add" AddMember { node: Target }
         example "lifecycle\ncluster members=4 spares=1\nat 3s add n3\nstart n3 existing"
-    /// Like `add`, but the machine stays a learner, as with `etcdctl member add --learner`.
+    /// Works like `add`, but the machine stays a learner, as with `etcdctl member add --learner`.
     "add-learner" AddLearner { node: Target }
         example "lifecycle\ncluster members=4 spares=1\nat 3s add-learner n3\nstart n3 existing"
-    /// Ends the process, runs `ios recover takeover` with any loss accepted, and starts the member again.
+    /// Stops the member, runs `ios recover takeover` and accepts any data loss, and starts the member again.
     "takeover" TakeOver { node: Target }
         example "lifecycle\ntakeover n0"
     /// Saves the state on the machine's disk as a backup.
     "backup" SaveBackup { node: Target }
         example "lifecycle\nbackup leader"
-    /// Puts that backup in place of the machine's directory, as `etcdutl snapshot restore` does.
+    /// Replaces the machine's data directory with the saved backup, as `etcdutl snapshot restore` does.
     "unpack" UnpackBackup { node: Target }
         example "lifecycle\nbackup leader\nunpack n0"
 
-    /// Clients take turns starting large writes, without waiting for earlier writes to finish. `c0` takes part only if
+    /// Overloads the cluster. The clients take turns starting large writes, without waiting for earlier writes to
+    /// finish. `c0` takes part only if
     /// it is the only client.
     "load" Load { writes: Writes }
         example "load writes=5 value=4000 over=1s"
-    /// Throttles the node's disk, or each of its links to other members, to this many bytes per second.
+    /// Throttles the member's disk, or each of its links to other members, to this many bytes per second.
     "narrow" Throttle { node: Target, component: Component, to: Rate, fault_duration: FaultDuration }
         example "narrow leader links 50000 for=1s"
 }
@@ -322,8 +334,10 @@ impl Action {
         };
         let one_word_names = || NAMES.iter().filter(|name| !name.contains(' '));
         let found = NAMES.iter().find(matches_both_words).or_else(|| one_word_names().find(|name| **name == first));
-        let name =
-            found.ok_or_else(|| unknown_token("action", first, one_word_names().copied().collect::<Vec<_>>()))?;
+        let Some(name) = found else {
+            let known: Vec<&str> = one_word_names().copied().collect();
+            return Err(hint_for_guess(first).unwrap_or_else(|| unknown_token("action", first, known)));
+        };
         if name.split_once(' ').is_some_and(|(_, second_word)| second_word == second) {
             rest.take(second);
         }

@@ -65,7 +65,7 @@ fn check_quorums_survive(scenario: &Scenario) -> Result<(), String> {
     let survives =
         configuration.quorums().has_phase1_quorum(survivors) && configuration.quorums().has_phase2_quorum(survivors);
     check::require(survives || scenario.liveness != implied, || {
-        format!("the disks that are left form no quorum; {}", check::ADD_UNSAFE)
+        format!("the remaining disks are not a quorum; {}", check::ADD_UNSAFE)
     })
 }
 

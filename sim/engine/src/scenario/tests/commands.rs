@@ -11,31 +11,63 @@ use iosdb_store::text;
 
 /// The name of each command, an example, and the text for `docs/reference/scenarios.md`.
 pub(super) const COMMANDS: &[(&str, &str, &str)] = &[
-    ("put", "c0 put k a expect ok", "Writes a value. Takes `--lease` and `--sequential`."),
-    ("update", "c0 update A 1 expect ok", "The same."),
-    ("get", "c0 get k expect missing", "Returns the value. `--at REVISION` reads the past."),
-    ("delete", "c0 delete k expect false", "Returns whether the key existed, or with `--prefix` how many did."),
+    ("put", "c0 put k a expect ok", "Writes a value. Accepts `--lease` and `--sequential`."),
+    ("update", "c0 update A 1 expect ok", "Is another name for `put`."),
+    ("get", "c0 get k expect missing", "Returns the value. `--at REVISION` reads the value at an earlier revision."),
+    (
+        "delete",
+        "c0 delete k expect false",
+        "Deletes the key, and returns whether it existed. With `--prefix`, returns the number of deleted keys.",
+    ),
     ("exists", "c0 exists k expect false", "Returns `true` or `false`."),
-    ("cas", "c0 cas k a b expect false", "Writes `b` if the value is `a`. Returns whether it did."),
+    ("cas", "c0 cas k a b expect false", "Writes `b` if the value is `a`. Returns whether it wrote."),
     ("incr", "c0 incr n 5 expect 5", "Adds to a number, and returns the sum."),
-    ("if", "c0 if version(k) = 0 then put k a else get k expect true", "Returns whether the conditions held."),
+    (
+        "if",
+        "c0 if version(k) = 0 then put k a else get k expect true",
+        "Runs a transaction, and returns whether its conditions were true.",
+    ),
     ("count", "c0 count --prefix app/ expect 0", "Returns the number of keys."),
-    ("ls", "c0 ls app/ --limit 10 expect 0", "Reads the pairs with a prefix. Returns their number."),
-    ("print", "c0 put a 1; put b 2\nc0 print expect \"a, 1 | b, 2\"", "The same without a prefix."),
+    (
+        "ls",
+        "c0 ls app/ --limit 10 expect 0",
+        "Reads the keys with a prefix and their values. Returns the number of keys.",
+    ),
+    (
+        "print",
+        "c0 put a 1; put b 2\nc0 print expect \"a, 1 | b, 2\"",
+        "Reads all keys and their values, like `ls` without a prefix.",
+    ),
     ("compact", "c0 put k a\nc0 compact 2 expect ok", "Discards the history before a revision."),
     ("watch", "c1 watch k expect 1\nc0 put k a", "[Watches](#watches-and-leases) a prefix, or one `--key`."),
     ("lease grant", "c0 lease grant 2s as $job expect ok", "Creates [a lease](#watches-and-leases), and names it."),
-    ("lease refresh", "c0 lease grant 2s as $a\nc0 lease refresh $a expect ok", "Fails if the lease has ended."),
-    ("lease keep", "c0 lease grant 2s as $a\nc0 lease keep $a expect ok", "Refreshes it while the client lives."),
-    ("lease revoke", "c0 lease grant 2s as $a\nc1 lease revoke $a expect ok", "Ends it, and deletes its keys."),
-    ("lease show", "c0 lease grant 2s as $a\nc1 lease show $a expect ok", "Fails if the lease has ended."),
+    (
+        "lease refresh",
+        "c0 lease grant 2s as $a\nc0 lease refresh $a expect ok",
+        "Renews the lease once. Fails if the lease has expired or was revoked.",
+    ),
+    (
+        "lease keep",
+        "c0 lease grant 2s as $a\nc0 lease keep $a expect ok",
+        "Keeps renewing the lease until the client crashes.",
+    ),
+    (
+        "lease revoke",
+        "c0 lease grant 2s as $a\nc1 lease revoke $a expect ok",
+        "Revokes the lease, and deletes its keys.",
+    ),
+    (
+        "lease show",
+        "c0 lease grant 2s as $a\nc1 lease show $a expect ok",
+        "Looks up the lease. Fails if the lease has expired or was revoked.",
+    ),
     ("lease ls", "c0 lease ls expect 0", "Returns the number of leases."),
     (
         "lock",
         "c0 lock x ttl=1s expect ok",
         "Waits for [a lock](../recipes/locks.md), and keeps it alive. `ttl` is 3s by default.",
     ),
-    ("unlock", "c0 lock x\nc0 unlock x expect ok", "Releases it. Fails if the client has lost it."),
+    ("unlock", "c0 lock x\nc0 unlock x expect ok", "Releases the lock. Fails if the client has already lost the lock."),
 ];
 
 fn parse(text: &str) -> Scenario {
@@ -107,7 +139,7 @@ fn mistakes_in_commands_are_rejected_with_hint() {
         ("stale incr n", "\"incr n\" writes, so it cannot be a stale read"),
         ("incr n; put n 1", "one request cannot write a key twice; give each write its own line"),
         ("incr n expect true", "this request can expect a number, ok, fail, not-done or unknown"),
-        ("watch k expect put k, a", "expect takes one word; quote an answer with spaces"),
+        ("watch k expect put k, a", "expect takes one word; put a value with spaces in quotes"),
         ("watch a b", "expected watch [PREFIX] or watch --key KEY, and perhaps --from REVISION"),
         ("get {a expect \"\\x7d\"", "quote the word that begins with a bracket"),
     ] {

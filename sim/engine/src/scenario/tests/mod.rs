@@ -231,6 +231,14 @@ fn misspelt_words_are_rejected_with_their_line_and_a_suggestion() {
 }
 
 #[test]
+fn a_natural_guess_gets_a_hint_with_or_without_a_condition() {
+    let error = "line 2: unknown action \"kill\"; to kill a member's process, write: crash leader";
+    assert_rejected("kill leader", error);
+    assert_rejected("at 1s kill n0", error);
+    assert_rejected("put k a", "line 2: unknown action \"put\"; to send a request, begin with a client: c0 put k a");
+}
+
+#[test]
 fn malformed_lines_are_rejected() {
     assert_rejected("cluster nodes=x", "line 2: nodes: \"x\" is not a whole number from 0 to 255");
     assert_rejected("cluster nodes=3 nodes=4", "line 2: nodes is set twice");
@@ -247,8 +255,11 @@ fn malformed_lines_are_rejected() {
     for timer in ["heartbeat", "scrub_pause", "clock_comparison"] {
         assert_rejected(&format!("cluster {timer}=1ns"), &format!("line 2: {timer}=1ns is shorter than 1ms"));
     }
-    assert_rejected("c0 get k expect fail within=0s", "line 2: within=0s leaves no time for an answer");
-    assert_rejected("crash n0 for=1s times=2", "line 2: this line cannot repeat; write it several times");
+    assert_rejected("c0 get k expect fail within=0s", "line 2: within=0s leaves no time for a reply");
+    assert_rejected(
+        "crash n0 for=1s times=2",
+        "line 2: this action does not support times=; write the line several times instead",
+    );
     assert_rejected("c0 lock \"\"", "line 2: a lock needs a name");
     assert_rejected("at 5ms heal now", "line 2: unexpected word: now");
     assert_rejected("at 5ms \"heal\"", "line 2: \"heal\" must not be quoted; expected an action");
@@ -308,14 +319,14 @@ fn contradictory_settings_are_rejected_at_their_line() {
 
 #[test]
 fn impossible_plans_are_rejected_at_their_line() {
-    assert_rejected("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");
+    assert_rejected("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 members, counted from n0");
     assert_rejected(
         "at 1ms c2 get k\ncluster clients=2",
         "line 2: there is no c2: the cluster has 2 clients, counted from c0",
     );
     assert_rejected(
         "at 1ms crash it power",
-        "line 2: \"it\" names the node of a triggering event, so it needs \"when\" or \"before\"",
+        "line 2: \"it\" names the member that had the triggering event, so it needs \"when\" or \"before\"",
     );
     assert_rejected("at 3s heal\nrun 2s", "line 2: 3s is after the end of the run, 2s");
     assert_rejected("at 1ms partition n0 n1", "line 2: a partition needs at least two groups, as in n0 n1 | n2");
@@ -333,7 +344,7 @@ fn impossible_plans_are_rejected_at_their_line() {
         "line 2: a cluster begins in epoch 0, so until must be at least 1",
     );
     assert_rejected("network queue=0", "line 2: queue=0 is not within 1 to 4096");
-    assert_rejected("order slow-link n0>n7 1ms", "line 2: there is no n7: the cluster has 3 nodes, counted from n0");
+    assert_rejected("order slow-link n0>n7 1ms", "line 2: there is no n7: the cluster has 3 members, counted from n0");
     assert_rejected("order slow-link n0>n0 1ms", "line 2: n0 has no link to itself");
     assert_rejected(
         "at 1ms rerank",
@@ -370,7 +381,7 @@ fn impossible_plans_are_rejected_at_their_line() {
         "liveness core=n0",
         "line 2: the stable members {n0} (liveness core=...) must contain a phase 1 and a phase 2 quorum",
     );
-    assert_rejected("set drop n0>n9 any", "line 2: there is no n9: the cluster has 3 nodes, counted from n0");
+    assert_rejected("set drop n0>n9 any", "line 2: there is no n9: the cluster has 3 members, counted from n0");
     assert_rejected(
         "run 2h",
         "line 2: \"2h\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",

@@ -27,7 +27,7 @@ fn table(title: &str, rows: &[(&str, &str, &str)]) -> String {
         format!("| `{name}` | `{}` | {} |\n", example.replace('|', "\\|").replace('\n', "`<br>`"), about.trim())
     };
     format!(
-        "\n## {title}\n| word | example | meaning |\n| --- | --- | --- |\n{}",
+        "\n## {title}\n| Keyword | Example | Description |\n| --- | --- | --- |\n{}",
         rows.iter().map(row).collect::<String>()
     )
 }
@@ -42,8 +42,8 @@ fn settings<R: Record>(title: &str) -> String {
     let keys = R::KEYS.iter().map(|key| format!("{key}={}", R::default().get(key).unwrap())).zip(R::ABOUT);
     let (rare, common): (Vec<_>, Vec<_>) = keys.partition(|(_, about)| about.is_empty());
     let rows: String = common.iter().map(|(default, about)| format!("| `{default}` | {about} |\n")).collect();
-    format!("\n## {title}\n| default | meaning |\n| --- | --- |\n{rows}")
-        + &list("Also", rare.iter().map(|entry| &entry.0))
+    format!("\n## {title}\n| Setting and default | Description |\n| --- | --- |\n{rows}")
+        + &list("Further settings, with their defaults", rare.iter().map(|entry| &entry.0))
 }
 
 /// The settings in which a scenario differs from a real member, with the member's values.
@@ -72,14 +72,14 @@ fn the_reference_is_up_to_date() {
         table("Directives", DIRECTIVES),
         table("Requests", COMMANDS),
         table("Faults and other actions", faults::TABLE),
-        list("The parts for `rot`", BitRotPart::WORDS.iter().map(|entry| entry.0)),
-        list("Its kinds of damage", Corruption::WORDS.iter().map(|entry| entry.0)),
+        list("`rot` can corrupt these parts of a data directory", BitRotPart::WORDS.iter().map(|entry| entry.0)),
+        list("`rot` can cause these kinds of corruption", Corruption::WORDS.iter().map(|entry| entry.0)),
         "\n## Names of events and messages".into(),
         list("Events", EventKind::NAMES.iter().map(|entry| entry.1)),
         list("Messages", MessageKind::NAMES.iter().map(|entry| entry.1)),
         settings::<Cluster>("Cluster"),
         list(
-            "These sizes of a real member would make runs slow, so the defaults above differ",
+            "A real member uses the following sizes. The simulator's defaults are smaller, to keep runs fast",
             settings_of_real_member().iter(),
         ),
         settings::<Links>("Network"),

@@ -233,13 +233,13 @@ fn unfinished_lock_requests(world: &World) -> Option<&'static str> {
     if world.scenario.workload.lockers == 0 {
         None
     } else if state.clients.iter().any(|recipes| recipes.lock_request.is_some()) {
-        Some("a claim has not ended")
+        Some("a lock request has not finished")
     } else if state.log.has_stale_observer() {
         Some("an observer has not reported the last change of the leader")
     } else {
         // If the leader is not a stable member, the stable members might never learn that a key is gone.
         (!world.leader_may_be_cut_off() && world.budget.stable_members().iter().any(has_keys))
-            .then_some("the key of a claim has not been deleted")
+            .then_some("the key of a lock request has not been deleted")
     }
 }
 
@@ -640,7 +640,7 @@ impl Driver<'_> {
         {
             let target_noun = target_noun(self.world.scenario.workload.lock_kind);
             self.world
-                .trace_client_action(client_id, "holds", || format!("gets {target_noun}, with the token {token}"));
+                .trace_client_action(client_id, "holds", || format!("acquires {target_noun} (fencing token {token})"));
         }
         is_new
     }
@@ -648,7 +648,7 @@ impl Driver<'_> {
     fn stop_holding(&mut self, client_id: u8) {
         if let Some(&LockOwnership { fence: Some(Fence { token, .. }), .. }) = self.state().log.holding(client_id) {
             let target_noun = target_noun(self.world.scenario.workload.lock_kind);
-            let text = || format!("knows that it does not hold {target_noun} with the token {token} any more");
+            let text = || format!("stops holding {target_noun} (fencing token {token})");
             self.world.trace_client_action(client_id, "stops holding", text);
         }
         self.notify_oracle(LockEvent::Dropped(client_id));

@@ -84,7 +84,7 @@ impl Driver<'_> {
                 lock.state = State::Held { until: holding.until };
                 if let (State::Acquiring { operation }, Some(fence)) = (before, holding.fence) {
                     self.world.trace_client_action(client, "holds", || {
-                        format!("gets the lock {name}, with the token {}", fence.token)
+                        format!("acquires the lock {name} (fencing token {})", fence.token)
                     });
                     self.end_lock_operation(client, operation, None);
                 }

@@ -122,9 +122,8 @@ impl WatchCheck {
             }
             WatchEnd::Rejected(Rejection::Denied(_)) if may_be_denied => Ok(()),
             WatchEnd::Closed => Ok(()),
-            WatchEnd::Rejected(rejection) => {
-                event.violation(Oracle::Watch, format!("the watch of c{client_id} from {next} is refused: {rejection}"))
-            }
+            WatchEnd::Rejected(rejection) => event
+                .violation(Oracle::Watch, format!("the watch of c{client_id} from {next} is rejected: {rejection}")),
         }
     }
 

@@ -75,8 +75,8 @@ impl Fault for FillDisk {
         world.processes[usize::from(node.0)].impairment.is_disk_full = false;
         world.block_disk(node, false);
         world.trace_member_fault(node, || FaultText {
-            label: "disk has room",
-            trace: "disk has room".into(),
+            label: "disk has free space",
+            trace: "disk has free space".into(),
             explanation: format!("{node}'s disk has free space again."),
         });
         true

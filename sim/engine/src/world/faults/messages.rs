@@ -18,7 +18,7 @@ impl Fault for ReportWrongHashes {
         world.trace_member_fault(node, || FaultText {
             label: "wrong hash",
             trace: "reports wrong hashes of its state".into(),
-            explanation: format!("{node} begins to report wrong hashes of its state, as if its memory were damaged."),
+            explanation: format!("{node} begins to report wrong hashes of its state, as if its memory were corrupted."),
         });
         true
     }

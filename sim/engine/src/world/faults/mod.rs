@@ -192,8 +192,10 @@ impl World {
             }
             (Action::Client { .. }, _) => "its lease has not been granted at that time",
             (Action::Lock { request, .. }, _) if request.ttl.is_some() => "the client already holds or awaits the lock",
-            (Action::Lock { .. }, _) => "the client has not asked for the lock",
-            (Action::Partition(_), _) | (_, Some(None)) => "no member is left for one of its roles",
+            (Action::Lock { .. }, _) => "the client has not requested the lock",
+            (Action::Partition(_), _) | (_, Some(None)) => {
+                "the line names more leaders or followers than there are at that time"
+            }
             _ if action.empties_disk() && self.is_bootstrapped() && !self.scenario.cluster.is_unsafe => {
                 EXCEEDS_FAULT_BUDGET
             }

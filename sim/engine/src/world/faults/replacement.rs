@@ -74,7 +74,10 @@ impl World {
                 self.trace_member_fault(id, || FaultText {
                     label: "asks for the vote",
                     trace: "asks for the vote of its old disk".into(),
-                    explanation: format!("{id} asks for the vote, because its old disk has been silent long enough."),
+                    explanation: format!(
+                        "{id} asks to vote in place of its lost disk, because that disk has been \
+                                        silent for long enough."
+                    ),
                 });
             }
         }

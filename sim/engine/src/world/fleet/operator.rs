@@ -90,7 +90,7 @@ impl World {
                 is_superseded(report) && operator.applied_procedures.insert(("restart", **machine_id, None))
             }) {
                 self.trace_operator(format!(
-                    "restarts {machine_id}, because a member has met a later start of its disk"
+                    "restarts {machine_id}, because another member has seen a later start from the same data directory"
                 ));
                 self.kill_process(machine_id, false, Some(POLL_INTERVAL));
             } else if let Some((&machine_id, _)) = reports.iter().find(|(machine_id, report)| {
@@ -290,7 +290,9 @@ impl World {
             }
         }
         if !has_lifted && operator.applied_procedures.insert(("take over", freshest, cluster)) {
-            self.trace_operator(format!("finds no leader, and takes over on {freshest}, which is the freshest"));
+            self.trace_operator(format!(
+                "finds no leader, and takes over on {freshest}, which has the most recent data"
+            ));
             self.run_takeover_command(freshest);
         }
     }
@@ -316,7 +318,7 @@ impl World {
         if will_begin || !operator.applied_procedures.insert(("begin again", NodeId(0), None)) {
             return;
         }
-        self.trace_operator("finds no data, and begins again with another token".into());
+        self.trace_operator("finds no data, and creates a new cluster with another token".into());
         let members: NodeSet = self.scenario.cluster.initial_members().into_iter().collect();
         for machine_id in members.iter() {
             self.wipe_directory(machine_id);

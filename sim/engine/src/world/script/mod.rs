@@ -161,17 +161,17 @@ impl World {
         match action {
             Action::Replace(_) | Action::Members(_) => None,
             _ if action.fault_duration().is_some_and(|duration| duration.time == Some(Nanos::ZERO)) => {
-                Some("it lasts no time")
+                Some("its duration is zero")
             }
             Action::Heal(_) if !self.network.has_blocks() => Some("no link is cut or clogged"),
             Action::Partition(partition) if partition.sides.groups.iter().flatten().all(is_client) => {
                 Some("clients have no links to each other")
             }
-            Action::SlowDown(_) if !self.scenario.plan.iter().any(slows) => Some("it adds no time"),
+            Action::SlowDown(_) if !self.scenario.plan.iter().any(slows) => Some("its delay is zero"),
             Action::Jump(Jump { shift, .. }) | Action::SetDate(SetDate { shift, .. })
                 if shift.distance == Nanos::ZERO =>
             {
-                Some("it adds no time")
+                Some("its delay is zero")
             }
             Action::Skew(skew) => {
                 let process = &self.processes[usize::from(self.resolve_target(skew.node, triggering_node)?.0)];
@@ -204,7 +204,7 @@ impl World {
         for (line, before) in mem::take(&mut self.script.late_effects) {
             if self.effect_count(&self.scenario.plan[line].action) == Some(before) {
                 self.outcome.fired[line] = false;
-                self.outcome.skipped.entry(line).or_insert("it was refused, or had not happened when the run ended");
+                self.outcome.skipped.entry(line).or_insert("it was rejected, or had not happened when the run ended");
             }
         }
     }
@@ -354,7 +354,7 @@ impl World {
             if !matches!(awaited, Awaited::Operation { outcome: Some(Observed { is_ok: true, .. }), .. }) {
                 self.report_violation(
                     Oracle::Liveness,
-                    "the cluster answers no read, although all machines and links are back".into(),
+                    "the cluster serves no reads, although all machines and links work again".into(),
                 );
             }
             return;
@@ -372,7 +372,7 @@ impl World {
                 let holds = expectation.result.holds(outcome.as_ref());
                 let mut fact = describe(outcome.as_ref());
                 if !holds && let Some(write) = self.missed_write(*client, *number, &expectation.result) {
-                    fact += &format!(", although \"{write}\" was acknowledged before");
+                    fact += &format!(", although \"{write}\" was acknowledged earlier");
                 }
                 self.report_assertion(&action, holds, &fact);
             }
@@ -426,14 +426,14 @@ impl World {
 }
 
 fn describe(observed: Option<&Observed>) -> String {
-    let Some(Observed { result, text, .. }) = observed else { return "the request has no answer in time".into() };
+    let Some(Observed { result, text, .. }) = observed else { return "the request has no reply in time".into() };
     match (result, &text[..]) {
         (Expected::Ok, b"OK") => "the request is acknowledged".into(),
-        (Expected::NotDone, b"") => "the request is not done".into(),
+        (Expected::NotDone, b"") => "the request fails without effect".into(),
         (Expected::Unknown, b"") => "the client gives up, and the outcome is unknown".into(),
         (Expected::Missing, _) => "the key is missing".into(),
-        (Expected::Value(value), b"OK") => format!("the answer is {}", quote(value)),
-        _ => format!("the answer is {}", quote(text)),
+        (Expected::Value(value), b"OK") => format!("the reply is {}", quote(value)),
+        _ => format!("the reply is {}", quote(text)),
     }
 }
 

@@ -104,7 +104,7 @@ impl TraceEvent {
             TraceEvent::Started { node, incarnation } => write!(f, "{node} starts (start number {incarnation})"),
             TraceEvent::StartRejected { node, reason } => write!(f, "{node} refuses to start: {reason}"),
             TraceEvent::Crashed { node, lost_power: true } => write!(f, "{node} loses power"),
-            TraceEvent::Crashed { node, lost_power: false } => write!(f, "{node} crashes, its machine does not"),
+            TraceEvent::Crashed { node, lost_power: false } => write!(f, "{node} crashes (only the process)"),
             TraceEvent::PowerLost { node, crash_corruption: CrashCorruption { lost, kept, torn, .. } } => {
                 write!(f, "{node} unsynced writes: {lost} lost, {kept} kept, {torn} torn")
             }
@@ -153,7 +153,7 @@ impl TraceEvent {
     fn write_fault(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::PlanAction { action, .. } => write!(f, "  plan: {action}"),
-            TraceEvent::NoEffect { reason, .. } => write!(f, "  plan: that changes nothing: {reason}"),
+            TraceEvent::NoEffect { reason, .. } => write!(f, "  plan: no effect: {reason}"),
             TraceEvent::Remark(text) => f.write_str(text),
             TraceEvent::CutOff { links, .. } => {
                 f.write_str("cut off:")?;
@@ -175,7 +175,7 @@ impl TraceEvent {
                 write!(f, "{node} {} as fast as before", component.word())
             }
             TraceEvent::Slowed { node, component, delay } => write!(f, "{node} {} slower by {delay}", component.word()),
-            TraceEvent::Healed { nodes } => write!(f, "{nodes} heal for good"),
+            TraceEvent::Healed { nodes } => write!(f, "all faults of {nodes} end"),
             TraceEvent::Violated(violation) => write!(f, "VIOLATION of {}", shorten_indexes(violation)),
             other => unreachable!("{other:?} is not a fault"),
         }
@@ -210,8 +210,8 @@ impl fmt::Display for Reply<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let detail = self.1.map(|reason| format!(" ({reason})")).unwrap_or_default();
         let (revision, replies) = match self.0 {
-            Outcome::NotDone => return write!(f, "not done{detail}"),
-            Outcome::Unknown => return write!(f, "unknown{detail}"),
+            Outcome::NotDone => return write!(f, "failed without effect{detail}"),
+            Outcome::Unknown => return write!(f, "outcome unknown{detail}"),
             Outcome::Done { .. } if self.1.is_some() => return f.write_str(self.1.unwrap_or_default()),
             Outcome::Done { revision, answers: replies } => (revision, replies),
         };
@@ -219,18 +219,18 @@ impl fmt::Display for Reply<'_> {
             f.write_str(if position == 0 { "" } else { "; " })?;
             match reply {
                 CommandReply::Value { value, .. } => write!(f, "{value}")?,
-                CommandReply::Missing => f.write_str("nothing there")?,
+                CommandReply::Missing => f.write_str("key not found")?,
                 CommandReply::Omitted => f.write_str("too large")?,
                 CommandReply::Exists { there: exists, .. } => {
-                    f.write_str(if *exists { "there" } else { "nothing there" })?
+                    f.write_str(if *exists { "key exists" } else { "key not found" })?
                 }
                 CommandReply::Count(count) => write!(f, "{count}")?,
                 CommandReply::List { pairs, .. } => write!(f, "{} pairs", pairs.len())?,
                 CommandReply::Written { .. } => f.write_str("ok")?,
-                CommandReply::Deleted { found } => f.write_str(if *found { "deleted" } else { "nothing there" })?,
+                CommandReply::Deleted { found } => f.write_str(if *found { "deleted" } else { "key not found" })?,
                 CommandReply::Swapped { .. } => f.write_str("swapped")?,
-                CommandReply::NotSwapped { .. } => f.write_str("not as expected")?,
-                CommandReply::Error(error) => write!(f, "refused: {error}")?,
+                CommandReply::NotSwapped { .. } => f.write_str("comparison failed")?,
+                CommandReply::Error(error) => write!(f, "rejected: {error}")?,
                 CommandReply::Unrecorded => f.write_str("done")?,
             }
         }

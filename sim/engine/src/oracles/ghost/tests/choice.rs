@@ -31,7 +31,7 @@ fn detects_proposal_that_conflicts_with_chosen_batch() {
                 test.stores_acceptance(N1, old, 1, 1);
                 test.proposes(new, 1, number);
             }
-            if valid { test.assert_ok() } else { test.assert_violation(Oracle::Agreement, "chosen in 1.n0") }
+            if valid { test.assert_ok() } else { test.assert_violation(Oracle::Agreement, "chosen there in view 1.n0") }
         }
     }
 }
@@ -176,7 +176,7 @@ fn detects_conflict_with_batch_that_may_still_be_chosen() {
         if valid {
             test.assert_ok()
         } else {
-            test.assert_violation(Oracle::Agreement, "may be chosen in 1.n0, by {n0 n1}")
+            test.assert_violation(Oracle::Agreement, "may be chosen there in view 1.n0, by {n0 n1}")
         }
     }
 }
@@ -323,7 +323,7 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
         (None, Some((N1, 1)), true, None),
         (Some((N1, 1)), None, true, Some("only {n2} reported")),
         (None, Some((N1, 0)), true, Some("it has accepted 1 durably")),
-        (None, Some((N1, 1)), false, Some("from the state after 0; 1 was executed before the read")),
+        (None, Some((N1, 1)), false, Some("from the state after index 0, but index 1 was executed before the read")),
     ] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
@@ -385,7 +385,11 @@ fn detects_out_of_order_execution_and_state_divergence() {
         test.chooses(1, 1);
         test.chooses(2, 2);
         test.applies(node, index, index, Nanos::ZERO, 0);
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Application, "executes 2 right after 0") }
+        if valid {
+            test.assert_ok()
+        } else {
+            test.assert_violation(Oracle::Application, "executes index 2 right after index 0")
+        }
     }
     for (hash, valid) in [(7, true), (8, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);

@@ -119,7 +119,11 @@ fn detects_new_acceptance_in_a_view_lower_than_a_sent_promise() {
         test.promises(N1, new, if valid { acceptances } else { Vec::new() });
         // Rewriting the tail of the log after a restart is not a new acceptance.
         test.stores_acceptance(N1, old, 1, 1);
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Acceptance, "after it has promised 2.n2") }
+        if valid {
+            test.assert_ok()
+        } else {
+            test.assert_violation(Oracle::Acceptance, "after it has promised view 2.n2")
+        }
     }
 }
 

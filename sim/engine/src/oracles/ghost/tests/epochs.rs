@@ -81,7 +81,7 @@ fn detects_acceptance_outside_its_epoch() {
         (view(1, N0), 3, "3 is proposed in epoch 0, which decides only 1 to 2"),
         (view_in(1), 2, "2 is proposed in epoch 1, which decides only 3 to its end"),
         (view_in(2), 3, "epoch 2 is used, but no change to it is chosen"),
-        (view_in(1), 3, "n0 accepts 3 in 1:1.n0, but has durably entered only epoch 0"),
+        (view_in(1), 3, "n0 accepts index 3 in view 1:1.n0, but has durably entered only epoch 0"),
     ] {
         let (mut test, _) = after_change();
         test.stores_acceptance(N0, view, index, 9);

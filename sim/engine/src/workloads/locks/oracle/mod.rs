@@ -200,8 +200,10 @@ impl LockLog {
     /// Checks that a holder's key is gone once the store has acknowledged the revocation of its lease.
     fn check_released(&mut self, event: &Event<'_>, client_id: u8, fence: &Fence) -> Verdict {
         if self.queue.iter().any(|entry| entry.fence == *fence) {
-            let text =
-                format!("c{client_id} has released its claim, but the key with the token {} remains", fence.token);
+            let text = format!(
+                "c{client_id} has released its lock request, but the key with the token {} remains",
+                fence.token
+            );
             return event.violation(Oracle::Lock, text);
         }
         Ok(())
