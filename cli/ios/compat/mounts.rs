@@ -86,7 +86,7 @@ fn following_the_doctors_hint_fixes_a_full_disk() {
     operator.wait_until_healthy("a member is on a disk of its own");
     let filler = disk.fill();
     operator.cluster.kill(0);
-    let diagnostic = operator.await_diagnostic(0, "it does not answer (connection refused)");
+    let diagnostic = operator.await_diagnostic(0, "it does not respond (connection refused)");
     operator.follow(&diagnostic);
     fill_half_a_segment(&operator.cluster);
     let diagnostic = operator.await_diagnostic(0, "its disk is full");

@@ -109,9 +109,8 @@ fn a_slow_disk_is_reported_by_the_log_and_by_the_doctor() {
         cluster.ios(&["put", "a", "1"]);
         slowest_phase(&cluster, 0).as_deref() == Some("sync")
     });
-    let reports_slow_disk = |diagnostic: &Value| {
-        diagnostic["what"].as_str().unwrap().contains("its disk is slow: one sync in a hundred takes")
-    };
+    let reports_slow_disk =
+        |diagnostic: &Value| diagnostic["what"].as_str().unwrap().contains("its disk is slow: 1% of syncs take");
     eventually("the doctor finds the disk slow", || {
         let (reported, code) = run_with_json_output(&cluster, &["doctor"]);
         code == 8 && reported.iter().any(reports_slow_disk)

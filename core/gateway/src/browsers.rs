@@ -118,7 +118,7 @@ pub fn check<B>(request: &Request<B>, http_rules: &HttpRules, access: Access) ->
     let mut pages = headers.get_all("origin").iter().chain(headers.get_all("referer"));
     let is_own_site = sites.all(|site| site == "none" || site == "same-origin") && pages.all(same_origin);
     if !is_own_site && !is_listed {
-        return Err("a page of another site must not use this member through a browser".to_owned());
+        return Err("a web page from another site may not send requests to this member".to_owned());
     }
     if access == Access::Write && request.method().is_safe() {
         return Err(format!("a browser must not write with {}; send it with POST, or use curl", request.method()));

@@ -117,8 +117,10 @@ pub(crate) const TOO_MANY_REQUESTS: Error =
 pub(crate) const TOO_MANY_STREAMS_WITHOUT_USER: Error =
     Error::new(Unavailable, "too many streams from this address have no valid token; log in, and try again")
         .with_kind(Kind::TooManyRequests);
-pub(crate) const ONLY_MONITORING: Error =
-    Error::new(Code::PermissionDenied, "this address serves only health checks and metrics; use the `client` address");
+pub(crate) const ONLY_MONITORING: Error = Error::new(
+    Code::PermissionDenied,
+    "this address serves only health checks and metrics; use the member's client address",
+);
 pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader").with_kind(Kind::NoResponse);
 pub(crate) const CATCHING_UP: Error =
     Error::new(Unavailable, "this member is catching up with the leader; retry at another member")
@@ -156,8 +158,10 @@ pub(crate) const AUTH_FAILED: Error =
 pub(crate) const INVALID_AUTH_MANAGEMENT: Error = Error::new(InvalidArgument, "etcdserver: invalid auth management");
 pub(crate) const EMPTY_ROLE: Error = Error::new(InvalidArgument, "etcdserver: role name is empty");
 pub(crate) const NO_PERMISSION: Error = Error::new(InvalidArgument, "etcdserver: permission not given");
-pub(crate) const PASSWORD_IN_PLAIN_TEXT: Error =
-    Error::new(Code::PermissionDenied, "this address has no TLS, so it accepts no password from another machine");
+pub(crate) const PASSWORD_IN_PLAIN_TEXT: Error = Error::new(
+    Code::PermissionDenied,
+    "this address has no TLS, so it accepts passwords only from the member's own machine",
+);
 pub(crate) const PASSWORD_TOO_LONG: Error = Error::new(InvalidArgument, "a password has at most 1024 bytes");
 // The next three errors concern elections among clients, not the leader of the cluster.
 pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election: no leader");

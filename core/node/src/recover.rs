@@ -249,7 +249,7 @@ pub fn identity_in(disk: &mut dyn ReadDisk) -> Result<Identity, JournalError> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// This disk has never been part of a running cluster.
-    #[error("the disk of {0} has never been part of a running cluster, so it holds no new write")]
+    #[error("the disk of {0} has never been part of a running cluster, so it holds no writes to recover")]
     NotBootstrapped(NodeId),
     /// This disk belongs to a different cluster than the first disk.
     #[error("the disk of {0} belongs to a different cluster than the first disk")]
@@ -265,7 +265,10 @@ pub enum RecoveryError {
     )]
     Forked(NodeId, NodeId),
     /// This disk was not sealed when it was read.
-    #[error("the disk of {0} is not sealed: its member could resume, and its later writes would be lost")]
+    #[error(
+        "the disk of {0} is not sealed: its member could start again, and the writes that it then accepts would \
+        be lost"
+    )]
     NotSealed(NodeId),
     #[error("{}", OpenError::ReplayDiffers(*.0))]
     ReplayDiffers(Index),

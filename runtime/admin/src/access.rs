@@ -7,16 +7,17 @@ pub const TLS_HINT: &str = "for a member with TLS, pass its CA with --cacert, an
     --cert-key. The corresponding environment variables are IOS_CACERT, IOS_CERT and IOS_CERT_KEY";
 
 /// The hint for certificates that have expired, or will soon.
-pub const RENEWAL_HINT: &str = "run `ios tls renew` on the machine that has tls/authority, and copy the files that \
-    it lists; with another CA, get new files from there. That needs no running cluster, and no restart of a member";
+pub const RENEWAL_HINT: &str = "run `ios tls renew` on the machine that has the directory tls/authority, and copy the \
+    files that the command lists. If you use another CA, get new certificates from that CA instead. Renewal works \
+    while the cluster is down, and the members need no restart";
 
 /// The hint for the error that a password would be sent in plaintext.
 pub const PLAINTEXT_HINT: &str = "pass the CA of the members with --cacert. If they have no TLS, and you trust the \
     network, add --plaintext-password, or set IOS_PLAINTEXT_PASSWORD=true";
 
 /// The hint for a denied status or report request.
-const DENIAL_HINT: &str = "log in as a user with the role ios:monitor. To log in, set IOS_USER and \
-    IOS_PASSWORD, or name a certificate in IOS_CERT and IOS_CERT_KEY";
+const DENIAL_HINT: &str = "log in as a user with the role ios:monitor. To log in, set IOS_USER and IOS_PASSWORD, or \
+    set IOS_CERT and IOS_CERT_KEY to a client certificate and its key";
 
 /// A hint for the user, if `error` is a TLS or authorization failure. Such an error does not mean that the member is
 /// down.
@@ -35,19 +36,20 @@ fn tls_hint(error: &TlsError) -> &'static str {
             "pass a certificate with --cert and --cert-key, or IOS_CERT and IOS_CERT_KEY. See `ios tls issue --help`"
         }
         TlsError::Plaintext => {
-            "leave out --cacert, --cert and --cert-key, and unset IOS_CACERT, IOS_CERT and IOS_CERT_KEY"
+            "the member does not use TLS, so omit --cacert, --cert and --cert-key, and unset IOS_CACERT, IOS_CERT and \
+             IOS_CERT_KEY"
         }
-        TlsError::WrongPort => "pass the `client` address of a member with --endpoints",
+        TlsError::WrongPort => "pass the client address of a member with --endpoints",
         TlsError::ServerIssuer => {
             "set --cacert or IOS_CACERT to the current CA of this cluster, such as tls/trust/ca.crt"
         }
         TlsError::ServerExpired(_) => RENEWAL_HINT,
         TlsError::ServerNotValidYet(_) => {
-            "check the clocks of this machine and of the one that has made the certificate"
+            "check the clock of this machine, and the clock of the machine that issued the certificate"
         }
         TlsError::ServerName(_) => {
-            "use one of these names, or add yours: run `ios tls renew --host NAME` on the machine that has \
-             tls/authority, and copy the members' files"
+            "connect to one of these names. To add another name to the certificates, run `ios tls renew --host NAME` \
+             on the machine that has the directory tls/authority, and copy the new files to the members"
         }
         TlsError::ClientDates => {
             "run `ios tls renew USER` on the machine that has tls/authority, and copy the user's new certificate and \
@@ -58,13 +60,14 @@ fn tls_hint(error: &TlsError) -> &'static str {
              copy the new certificate and key here"
         }
         TlsError::ClientIssuer => {
-            "use a certificate from an authority in the member's client_ca, followed by any intermediate ones. \
-             `ios tls issue USER` makes one in the directory of this cluster"
+            "use a certificate from a CA that the member trusts (client_ca or --trusted-ca-file), followed by any \
+             intermediate certificates. To create a certificate, run `ios tls issue USER` in the directory of this \
+             cluster"
         }
         TlsError::ClientUnsuitable => {
-            "set --cert and --cert-key to the files of a user, as in tls/users, and not to those of a member or an \
-             authority. The member's log names the defect"
+            "set --cert and --cert-key to the files of a user, such as those in tls/users. The certificate of a \
+             member or of a CA does not work for a client. The member's log says what is wrong with the certificate"
         }
-        TlsError::Other(_) => "see the member's log, and check the files that its table [tls] names",
+        TlsError::Other(_) => "read the member's log, and check the certificate and key files in its TLS settings",
     }
 }

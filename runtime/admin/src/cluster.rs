@@ -33,7 +33,7 @@ pub struct Cluster {
 pub enum ClusterError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("no member answers; {0}")]
+    #[error("no member responds; {0}")]
     NoResponse(MemberErrors),
     #[error(transparent)]
     Change(#[from] ChangeError),

@@ -53,7 +53,7 @@ fn all_diagnostics(
     for diagnostic in
         member_diagnostics.iter_mut().filter(|diagnostic| quorum_loss.is_some() && diagnostic.name == QUARANTINED.name)
     {
-        let hint = "it can join once the cluster has a leader".into();
+        let hint = "recover the cluster first. This member can join once the cluster has a leader".into();
         *diagnostic = Diagnostic::new(diagnostic.name, diagnostic.member, diagnostic.description.clone(), hint);
     }
     let commit_error = commit_latency.as_ref().err().filter(|_| !is_taken_over);
@@ -78,13 +78,13 @@ fn no_commit_diagnostic(members: &[PolledMember], error: &TestCommitError) -> Di
             && member.access_error().is_none()
     };
     if !members.iter().any(may_be_stopped) {
-        let hint = "solve the problems below; if there are none, see the logs of the members";
+        let hint = "fix the problems listed below. If none are listed, read the logs of the members";
         return Diagnostic::new(name, None, error.to_string(), hint.into());
     }
-    let mut hint = Hint::from("start the stopped members below until a quorum runs");
+    let mut hint = Hint::from("start the stopped members listed below, until a quorum is running");
     if leader(members).is_none() {
-        let recovery = takeover(members).unwrap_or_else(|| "see `ios recover --help`".into());
-        hint = hint.with_last_resort(recovery.prefixed_with("only if too many members are lost for good,"));
+        let recovery = takeover(members).unwrap_or_else(|| "follow `ios recover --help`".into());
+        hint = hint.with_last_resort(recovery.prefixed_with("only if too many members are permanently lost,"));
     }
     Diagnostic::new(name, None, error.to_string(), hint)
 }
@@ -99,7 +99,7 @@ pub fn summary(
         (Some(leader), Ok(latency)) => {
             format!("{} leads, and a commit took {}", leader.name(), format_duration(*latency))
         }
-        _ if statuses(members).next().is_none() => "no member answers".to_owned(),
+        _ if statuses(members).next().is_none() => "no member responds".to_owned(),
         _ => "new writes cannot be committed".to_owned(),
     };
     let problem_summary = match diagnostics.len() {
@@ -107,7 +107,11 @@ pub fn summary(
         1 => "1 problem found".to_owned(),
         count => format!("{count} problems found"),
     };
-    format!("{problem_summary}; members asked: {}; {cluster_state}", members.len())
+    let checked = match members.len() {
+        1 => "1 member checked".to_owned(),
+        count => format!("{count} members checked"),
+    };
+    format!("{problem_summary}; {checked}; {cluster_state}")
 }
 
 pub fn to_json(diagnostic: &Diagnostic, members: &[PolledMember]) -> Value {
@@ -147,14 +151,15 @@ mod tests {
         let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members) + "\n").collect();
         text.push_str(&(summary(&diagnostics, &members, &commit_latency) + "\n"));
         expect![[r#"
-            error    cluster: new writes cannot be committed: n0, the leader, does not answer: timed out
-                     start the stopped members below until a quorum runs
-            error    n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
-                     check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and check the firewalls
+            error    cluster: new writes cannot be committed: n0, the leader, does not respond: timed out
+                     start the stopped members listed below, until a quorum is running
+            error    n1 at 127.0.0.1:8081: it is running, but does not respond to this machine (refused)
+                     check that it listens on 127.0.0.1:8081 (run `ss -ltn` on its machine), and check the firewalls
             warning  n0 at 127.0.0.1:8080: it skips fsync, so a power loss destroys writes that it has acknowledged
-                     remove `persistence` from [unsafe] in /c/ios.toml, then restart it:
+                     remove `persistence` from [unsafe] in /c/ios.toml
+                     then restart it:
                        kill 100 && ios serve --id 0 --config /c/ios.toml --data /d/n0
-            3 problems found; members asked: 2; new writes cannot be committed
+            3 problems found; 2 members checked; new writes cannot be committed
         "#]]
         .assert_eq(&text);
     }
@@ -174,17 +179,18 @@ mod tests {
         let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members) + "\n").collect();
         text += &last_resorts_section(&diagnostics, &members).unwrap();
         expect![[r#"
-            error    cluster: new writes cannot be committed: there is no leader, and 1 of 2 members answer
-                     start the stopped members below until a quorum runs
-            error    n0 at 127.0.0.1:8080: it knows no leader, and has no link to n1
-                     start the stopped members, because a leader needs a quorum; if they run, check the network between them
-            error    n1 at 127.0.0.1:8081: it does not answer (refused)
+            error    cluster: new writes cannot be committed: there is no leader, and 1 of 2 members respond
+                     start the stopped members listed below, until a quorum is running
+            error    n0 at 127.0.0.1:8080: it has no leader, and no connection to n1
+                     start the stopped members, because electing a leader needs a quorum
+                     if they are already running, check the network between the members
+            error    n1 at 127.0.0.1:8081: it does not respond (refused)
                      start it again on its machine, here:
                        ios serve --id 1 --config /c/ios.toml --data /d/n1
             LAST RESORT, only if the steps above cannot help. This can lose data.
-                     n1 at 127.0.0.1:8081: if its data is lost, let an empty directory take its place on its machine, here:
+                     n1 at 127.0.0.1:8081: if its data is lost, let it rejoin with an empty directory on its machine, here:
                        ios serve --id 1 --config /c/ios.toml --data /d/n1 --join 127.0.0.1:8080 --replace
-                     cluster: only if too many members are lost for good, let n0 take over, which has the newest data (writes after revision 8 may be lost) on its machine, here:
+                     cluster: only if too many members are permanently lost, let n0 take over, because it has the newest data (writes after revision 8 may be lost) on its machine, here:
                        kill 100
                        ios recover takeover /d/n0 --accept-loss --dead n1
                        ios serve --id 0 --config /c/ios.toml --data /d/n0"#]].assert_eq(&text);
@@ -198,7 +204,7 @@ mod tests {
         assert!(diagnostics.iter().all(|diagnostic| diagnostic.name == MEMBER_DOWN), "{diagnostics:?}");
         assert_eq!(
             summary(&diagnostics, &members, &commit_latency),
-            "2 problems found; members asked: 1; no member answers"
+            "2 problems found; 1 member checked; no member responds"
         );
     }
 
@@ -207,6 +213,6 @@ mod tests {
         let members = [member(0, |_| ()), member(1, |_| ())];
         let commit_latency = Ok(Nanos::millis(1));
         let text = summary(&all_diagnostics(&members, &commit_latency, None), &members, &commit_latency);
-        assert_eq!(text, "no problems found; members asked: 2; n0 leads, and a commit took 1.0ms");
+        assert_eq!(text, "no problems found; 2 members checked; n0 leads, and a commit took 1.0ms");
     }
 }

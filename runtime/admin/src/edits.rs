@@ -14,7 +14,7 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
     };
     let placement_suffix = |id| placement_suffix(id).unwrap_or_default();
     let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
-        (None, None) if after.reservations.contains_key(&id) => format!("{id} is reserved, and may join"),
+        (None, None) if after.reservations.contains_key(&id) => format!("{id} is reserved, and can now join"),
         (None, None) if before.reservations.contains_key(&id) => format!("{id} is no longer reserved"),
         (None, None) => format!("{id} is not a member"),
         (None, Some(new)) => {

@@ -100,17 +100,17 @@ fn have_permanent_errors(members: &[PolledMember]) -> bool {
 /// Why the test commit has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TestCommitError {
-    #[error("no member answers from here, so the state of the cluster is unknown")]
+    #[error("no member responds to this machine, so the state of the cluster is unknown")]
     NoResponse,
     /// `responding` and `member_count` do not include readers. `readers` is the number of readers that respond.
     #[error(
-        "new writes cannot be committed: there is no leader, and {responding} of {member_count} members answer{}",
+        "new writes cannot be committed: there is no leader, and {responding} of {member_count} members respond{}",
         if *readers > 0 { ", not counting readers" } else { "" }
     )]
     NoLeader { responding: usize, member_count: usize, readers: usize },
     #[error(
         "new writes cannot be committed: {leader}, the leader, {}: {error}",
-        if matches!(error, MemberError::Refused(_)) { "refuses" } else { "does not answer" }
+        if matches!(error, MemberError::Refused(_)) { "refuses" } else { "does not respond" }
     )]
     Leader { leader: String, error: MemberError },
 }
@@ -167,7 +167,7 @@ impl ClusterHealth {
             lagging.retain_mut(|(member, line)| {
                 let polled_again = request_again(member);
                 line.problem =
-                    polled_again.response.as_ref().err().map(|error| format!("it has stopped answering: {error}"));
+                    polled_again.response.as_ref().err().map(|error| format!("it has stopped responding: {error}"));
                 line.problem.is_none() && lags(&polled_again)
             });
         }
@@ -307,7 +307,7 @@ mod tests {
         let lines: Vec<String> = health.lines().iter().map(HealthLine::to_line).collect();
         assert_eq!(lines[0], "n0 127.0.0.1:8080 healthy took=1.0ms");
         assert!(
-            lines[1].starts_with("n1 127.0.0.1:8081 unhealthy: it runs, but does not answer from here"),
+            lines[1].starts_with("n1 127.0.0.1:8081 unhealthy: it is running, but does not respond to this machine"),
             "{lines:?}"
         );
         assert_eq!(lines[2], "cluster healthy took=1.2ms");
@@ -334,7 +334,7 @@ mod tests {
                 .starts_with("it has not caught up with index 10")
         );
         assert!(
-            problem(vec![applied_up_to(9), unresponsive_member(1)]).unwrap().starts_with("it has stopped answering")
+            problem(vec![applied_up_to(9), unresponsive_member(1)]).unwrap().starts_with("it has stopped responding")
         );
     }
 
@@ -343,7 +343,7 @@ mod tests {
         let message = test_commit(&cluster(), &[unresponsive_member(0), member(1, |_| ())], Nanos::secs(1))
             .unwrap_err()
             .to_string();
-        assert_eq!(message, "new writes cannot be committed: there is no leader, and 1 of 2 members answer");
+        assert_eq!(message, "new writes cannot be committed: there is no leader, and 1 of 2 members respond");
     }
 
     #[test]
@@ -351,6 +351,6 @@ mod tests {
         let message = test_commit(&cluster(), &[unresponsive_member(0), unresponsive_member(1)], Nanos::secs(1))
             .unwrap_err()
             .to_string();
-        assert_eq!(message, "no member answers from here, so the state of the cluster is unknown");
+        assert_eq!(message, "no member responds to this machine, so the state of the cluster is unknown");
     }
 }

@@ -6,6 +6,7 @@
 pub mod access;
 pub mod backup;
 mod cluster;
+pub mod dev;
 pub mod diagnosis;
 pub mod doctor;
 pub mod durable;

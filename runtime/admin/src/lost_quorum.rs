@@ -6,21 +6,18 @@ use crate::{
         Diagnostic, LastResort,
         hint::{Hint, is_new_cluster, recover},
     },
-    members::{PolledMember, StartInfo, is_embedded, is_reader, leader, member_names, statuses},
+    members::{PolledMember, StartInfo, is_embedded, is_reader, leader, member_names, statuses, uses_etcd_flags},
     serve_command::{ProcessManager, stateful_set_pod},
 };
-use iosdb_config::{
-    ClusterFile,
-    shell_commands::{program, quoted},
-};
+use iosdb_config::{ClusterFile, shell_commands::quoted};
 use iosdb_core::{
     Configuration, NodeSet, QuorumSystem,
     message::{Quarantine, ReportedRole, Status, Storage},
 };
 use iosdb_net::names::{host_of, is_loopback};
 
-const FIND_DISKS_HINT: &str = "keep every directory, and look for the lost disks. If one can still be read, start its \
-    member with it, on another machine if necessary";
+const FIND_DISKS_HINT: &str = "keep every data directory, and look for the lost disks. If a lost disk can still be \
+    read, start its member with that disk, on another machine if necessary";
 
 /// The diagnostic for a permanently lost quorum. A member counts as lost only if its data directory is known to be
 /// gone, or if it runs with a new disk. Returns `None` if the remaining members form both a phase 1 and a phase 2
@@ -29,7 +26,7 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
     if members.iter().all(PolledMember::lacks_data) {
         let mount = "if the disks are not mounted, mount them and restart the members";
         let restore = "if the disks are lost, run `ios restore BACKUP` for each member on its machine, with the same \
-            backup or archive. Only for a new cluster, run `ios init` there instead";
+            backup or archive. If this is a new cluster that never had data, run `ios init` instead";
         return Some(diagnostic("no member has any data", mount, restore.into()));
     }
     let has_lost_disk = |member: &&PolledMember| {
@@ -72,8 +69,8 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
         })
     };
     if !forked.is_empty() && members.iter().all(is_stuck) {
-        let cause = "the log has forked, and no side is a quorum";
-        let keep = "keep all directories, because each side has writes of its own";
+        let cause = "the log has forked, and no group of members with the same log is a quorum";
+        let keep = "keep all data directories, because each group has writes that the others lack";
         return Some(diagnostic(cause, keep, takeover(members)?));
     }
     if quorums.has_both_quorums(remaining_members) || lost_members.is_empty() {
@@ -86,9 +83,11 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
     // `ios recover` can combine only disks of the key-value store, not those of an embedded service.
     let should_combine = !sealed.is_empty() || !is_embedded(members) && combining_saves_more(members, quorums);
     match takeover(members).filter(|_| !should_combine) {
-        Some(takeover) => {
-            Some(diagnostic(&cause, FIND_DISKS_HINT, takeover.prefixed_with("if no newer disk can be brought back,")))
-        }
+        Some(takeover) => Some(diagnostic(
+            &cause,
+            FIND_DISKS_HINT,
+            takeover.prefixed_with("if you cannot recover a disk with newer data,"),
+        )),
         None if members.iter().all(|member| member.lacks_data() || member.response.is_ok())
             && freshest_survivor(members).is_none() =>
         {
@@ -133,7 +132,7 @@ pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
     let dead = member_names(voters.filter(|id| *id != status.node || status.role == ReportedRole::Learner).collect());
     let options = if dead.is_empty() { "--accept-loss".to_owned() } else { format!("--accept-loss --dead {dead}") };
     let text = format!(
-        "let {} take over, which has the newest data (writes after revision {} may be lost)",
+        "let {} take over, because it has the newest data (writes after revision {} may be lost)",
         status.node, status.revision
     );
     Some(match &member.start {
@@ -151,6 +150,7 @@ pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
             }
             None => format!("{text}: start its container once with IOS_FORCE_NEW_CLUSTER={}", status.node.0).into(),
         },
+        None if uses_etcd_flags(member, members) => format!("{text}: start it once with --force-new-cluster").into(),
         _ => format!("{text}: start its program once with `takeover`").into(),
     })
 }
@@ -164,13 +164,14 @@ fn diagnostic(cause: &str, safe_step: &str, last_resort: LastResort) -> Diagnost
 /// A diagnostic with the commands that build a new cluster from the remaining disks. The commands first *seal* each
 /// disk, which prevents its member from ever voting again.
 fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMember]) -> Diagnostic {
-    let mut text = "if that data cannot be brought back, combine the disks that are left into a new cluster. \
-                    That saves more than `ios recover takeover` on one of them."
+    let mut text = "if you cannot recover that data, combine the remaining disks into a new cluster. This saves more \
+        writes than `ios recover takeover` on a single disk."
         .to_owned();
     let survivors = members.iter().filter(|member| !member.lacks_data());
     let survivors: Vec<_> = survivors.filter_map(|member| Some((member, member.start.as_ref()?))).collect();
     if survivors.is_empty() || survivors.iter().any(|(_, start)| start.startup_options.stop.is_empty()) {
-        text += " Stop their members, mount their volumes in one container or machine, and follow `ios recover --help`";
+        text += " Stop the remaining members, mount their volumes in one container or machine, and follow `ios \
+            recover --help`";
         return diagnostic(cause, FIND_DISKS_HINT, text.into());
     }
     let machine_comment = |member: &PolledMember| match member.machine_suffix().replace("its machine, ", "") {
@@ -178,7 +179,7 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
         suffix => format!("  #{suffix}"),
     };
     let recover = |(member, start): &(&PolledMember, &StartInfo), step: String| {
-        let program = if start.is_local { quoted(&program()) } else { "ios".to_owned() };
+        let program = start.program();
         let cluster = match start.has_etcd_flags() {
             true => {
                 let endpoints: Vec<_> = members.iter().map(|member| member.endpoint.as_str()).collect();
@@ -203,12 +204,12 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
         let disk =
             quoted(&if is_copied { format!("{copy_prefix}.{}", member.name()) } else { startup_options.data.clone() });
         if member.node.is_some_and(|id| lost_members.contains(id)) {
-            text += &format!(" The new disk of {} has no vote, but may hold late writes.", member.name());
+            text += &format!(" The new disk of {} has no vote, but may hold recent writes.", member.name());
         }
         if is_copied {
             let data = quoted(&startup_options.data);
             text += &format!(
-                " Without ssh, copy {}:{data} to {build_machine}:{disk} in another way.",
+                " If you cannot use ssh, copy {}:{data} to {build_machine}:{disk} in another way.",
                 startup_options.machine
             );
             // The copy gets its final name only once it is complete. gzip detects a transfer that broke off between two
@@ -223,7 +224,7 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
         disks.push(disk);
     }
     commands.push(recover(&survivors[0], format!("build {} --to recovered.ios", disks.join(" "))));
-    diagnostic(cause, FIND_DISKS_HINT, LastResort { text: text + " Each command says what comes next", commands })
+    diagnostic(cause, FIND_DISKS_HINT, LastResort { text: text + " Each command prints the next step", commands })
 }
 
 /// The host to pass to ssh: the host in the member's `endpoint`, because other machines may not be able to resolve the

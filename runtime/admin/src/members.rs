@@ -3,12 +3,12 @@
 use crate::{
     Cluster,
     access::access_hint,
-    package,
+    dev, package,
     serve_command::{ProcessManager, stateful_set_pod},
 };
 use iosdb_config::{
     ClusterFile, ConfigError,
-    shell_commands::{command_as_user, host_name},
+    shell_commands::{command_as_user, host_name, program, quoted},
 };
 use iosdb_core::{
     ClusterId, Epoch, Nanos, NodeId, NodeSet, Placement, Time, UnixTime,
@@ -63,7 +63,7 @@ pub enum ReportError {
     #[error("{}", without_errno(.0))]
     Failed(#[from] MemberError),
     /// The member that ran the cluster-wide query has no connection to this member.
-    #[error("no link from {0}")]
+    #[error("{0} has no connection to it")]
     NoLink(NodeId),
 }
 
@@ -111,6 +111,18 @@ impl StartInfo {
 
     pub fn has_etcd_flags(&self) -> bool {
         self.startup_options.config == StartupOptions::ETCD_FLAGS
+    }
+
+    /// The binary that runs `ios` commands on the member's machine, quoted for a shell.
+    pub fn program(&self) -> String {
+        if self.is_local {
+            return quoted(&program());
+        }
+        // The binary may be installed there only as `etcd`. The start command is `env -C DIRECTORY VARIABLES BINARY`.
+        let mut arguments = self.startup_options.start.split_whitespace().skip(3);
+        let binary = arguments.find(|argument| !argument.contains('=')).filter(|_| self.has_etcd_flags());
+        let is_etcd = |binary: &&str| *binary == "etcd" || binary.starts_with('/') && binary.ends_with("/etcd");
+        binary.filter(is_etcd).map_or_else(|| "ios".to_owned(), quoted)
     }
 
     /// Whether the disk of this stopped member is sealed, and can be read from here.
@@ -270,11 +282,16 @@ fn find_start_info(members: &[PolledMember], member: &PolledMember) -> Option<St
 }
 
 /// Infers how a member was started if no report says so. That happens because a member forgets the startup options of
-/// its peers when it restarts. The inference works for the package and the Helm chart, whose members all start alike.
+/// its peers when it restarts. The inference works for `ios dev`, the package and the Helm chart, whose members all
+/// start alike.
 fn infer_start_info(cluster: &Cluster, members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
-    member.node?;
+    let id = member.node?;
     let reports = members.iter().filter_map(|other| other.response.as_ref().ok());
-    let is_packaged = match reports.flat_map(|report| report.member_startup_options.values()).next() {
+    let other_options = reports.flat_map(|report| report.member_startup_options.values()).next();
+    if let Some(options) = dev::infer_options(other_options, cluster.config.as_deref(), id, &member.endpoint) {
+        return Some(StartInfo::of(&options, &member.endpoint));
+    }
+    let is_packaged = match other_options {
         Some(other) => ProcessManager::of(other) == ProcessManager::Systemd && other.data == package::DATA,
         None => package::is_service(cluster.config.as_deref(), Path::new(package::DATA)),
     };
@@ -445,6 +462,13 @@ pub fn statuses(members: &[PolledMember]) -> impl Iterator<Item = &Status> {
 /// such as `ios serve`, do not apply to them.
 pub fn is_embedded(members: &[PolledMember]) -> bool {
     members.iter().any(|member| member.response.as_ref().is_ok_and(|report| report.service_versions.is_some()))
+}
+
+/// Whether `member` is configured with etcd's flags. If it is not known how the member was started, the other members
+/// decide.
+pub fn uses_etcd_flags(member: &PolledMember, members: &[PolledMember]) -> bool {
+    let has_flags = |member: &PolledMember| member.start.as_ref().map(StartInfo::has_etcd_flags);
+    has_flags(member).unwrap_or_else(|| members.iter().any(|other| has_flags(other) == Some(true)))
 }
 
 /// The leader of `cluster`. If several members claim to lead, the one with the highest view.

@@ -4,7 +4,7 @@
 //! the configuration file. A member may have further listeners that cannot be found or reached from here, so its own
 //! list of listeners is checked too. Data directories and key files are checked only for members on this machine.
 
-use crate::members::PolledMember;
+use crate::members::{PolledMember, uses_etcd_flags};
 use iosdb_config::{ClusterFile, MemberConfig};
 use iosdb_core::{
     Nanos, NodeId,
@@ -69,7 +69,10 @@ pub fn check_members(
 ) -> Vec<(NodeId, Check)> {
     let mut all_checks = Vec::new();
     for member in members {
+        let all_members = polled;
         let polled = polled.iter().find(|polled| polled.node == Some(member.id));
+        let has_etcd_flags = polled.is_some_and(|polled| uses_etcd_flags(polled, all_members));
+        let remedies = if has_etcd_flags { &FLAG_REMEDIES } else { &FILE_REMEDIES };
         let files = match (polled.and_then(local_data_directory), polled.and_then(PolledMember::access_error)) {
             (Some(data), _) => match file {
                 Some(file) => file_checks(file, member.id, data),
@@ -80,7 +83,7 @@ pub fn check_members(
         };
         let report = polled.and_then(|polled| polled.response.as_ref().ok());
         let listeners = report.map(|report| &report.host.listeners[..]);
-        let mut ports = check_ports(member, listeners, anonymous_tls, timeout);
+        let mut ports = check_ports(member, remedies, listeners, anonymous_tls, timeout);
         if polled
             .and_then(|polled| polled.response.as_ref().ok()?.host.certificate.as_ref())
             .is_some_and(|certificate| certificate.has_anonymous_peers)
@@ -122,7 +125,7 @@ fn login_check(member: Option<&PolledMember>) -> Check {
     let reason = "every program on its machine is root; restart it without --root-on-loopback";
     let verdict = match member.and_then(|member| member.response.as_ref().ok()) {
         Some(report) => Verdict::fail_if(report.host.root_on_loopback, reason.to_owned()),
-        None => Verdict::Unknown("the member gives no report; see `ios doctor`".to_owned()),
+        None => Verdict::Unknown("the member has not sent its status report; see `ios doctor`".to_owned()),
     };
     ("-", "local programs need a login", verdict)
 }
@@ -136,8 +139,28 @@ fn local_data_directory(member: &PolledMember) -> Option<&Path> {
         .map(|start| Path::new(&start.startup_options.data))
 }
 
+/// The ends of the message "ADDRESS answers ..." for each kind of insecure port: the problem, and its remedy.
+struct Remedies {
+    client_tls: &'static str,
+    client_certificate: &'static str,
+    peer_tls: &'static str,
+}
+
+const FILE_REMEDIES: Remedies = Remedies {
+    client_tls: "without TLS; set certificate in [tls], and clients = \"require\"",
+    client_certificate: "without a certificate; set client_ca in [tls]",
+    peer_tls: "without TLS; set peer_certificate in [tls], and peers = \"require\"",
+};
+
+const FLAG_REMEDIES: Remedies = Remedies {
+    client_tls: "without TLS; set --cert-file and --key-file, and use only https in --listen-client-urls",
+    client_certificate: "without a certificate; set --trusted-ca-file",
+    peer_tls: "without TLS; set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, and use https peer URLs",
+};
+
 fn check_ports(
     member: &MemberConfig,
+    remedies: &Remedies,
     listeners: Option<&[ListenerReport]>,
     anonymous_tls: Option<&Tls>,
     timeout: Nanos,
@@ -146,14 +169,13 @@ fn check_ports(
         let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
         addresses.map(|address| probe(address, tls, timeout, problem_and_remedy)).fold(Verdict::Pass, Verdict::and)
     };
-    let without_tls = at_client_ports(None, "without TLS; set certificate in [tls], and clients = \"require\"");
+    let without_tls = at_client_ports(None, remedies.client_tls);
     let without_certificate = match (&without_tls, anonymous_tls) {
         (Verdict::Fail(_), _) => Verdict::Fail("a client without TLS needs no certificate".to_owned()),
         (_, None) => Verdict::Unknown("add --cacert FILE".to_owned()),
-        (_, tls) => at_client_ports(tls, "without a certificate; set client_ca in [tls]"),
+        (_, tls) => at_client_ports(tls, remedies.client_certificate),
     };
-    let peer =
-        probe(&member.peer, None, timeout, "without TLS; set peer_certificate in [tls], and peers = \"require\"");
+    let peer = probe(&member.peer, None, timeout, remedies.peer_tls);
     let client_tls = check_listeners(listeners, ListenerKind::Clients, "TLS", |listener| listener.requires_tls);
     let certificates =
         |kind| check_listeners(listeners, kind, "TLS and a certificate", |listener| listener.requires_certificate);
@@ -179,7 +201,7 @@ fn check_listeners(
     let insecure = listeners.iter().filter(|listener| listener.kind == kind && !is_secure(listener));
     let addresses = addresses_of(insecure);
     let reason =
-        format!("the member does not require {requirement} at {addresses}; require it there, or stop listening");
+        format!("the member does not require {requirement} at {addresses}; change that, or remove this listener");
     Verdict::fail_if(!addresses.is_empty(), reason)
 }
 
@@ -227,7 +249,12 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
             Verdict::fail_if(metadata.mode() & forbidden != 0, format!("chmod go-rwx {}", path.display()))
         })
     };
-    let owned_by_root = || format!("{} belongs to root; give it to a user of its own with `chown -R`", data.display());
+    let owned_by_root = || {
+        format!(
+            "{} belongs to root; create a user for Ios, and make that user the owner with `chown -R`",
+            data.display()
+        )
+    };
     let mut checks = vec![
         ("1.1.11", "the data directory is private", check_private(data)),
         (

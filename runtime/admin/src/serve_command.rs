@@ -3,7 +3,7 @@
 //! `ios dev` prints these commands. Each member also sends its own start and stop commands to its peers, so that
 //! `ios doctor` can print how to restart a member that is down.
 
-use crate::package;
+use crate::{dev, package};
 use iosdb_config::{
     Listen,
     shell_commands::{absolute_text, host_name, program, quoted},
@@ -117,6 +117,8 @@ pub(crate) fn stateful_set_pod(address: &str) -> Option<(String, String)> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProcessManager {
     Shell,
+    /// `ios dev`.
+    Dev,
     Systemd,
     StatefulSet,
     /// The member knows neither the name of its container nor the container engine, so there are no commands.
@@ -128,6 +130,7 @@ impl ProcessManager {
         match startup_options.start.split_whitespace().next() {
             Some("systemctl") => Self::Systemd,
             Some("kubectl") => Self::StatefulSet,
+            Some(_) if dev::is_dev_member(startup_options) => Self::Dev,
             Some(_) => Self::Shell,
             None => Self::Container,
         }

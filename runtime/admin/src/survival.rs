@@ -77,7 +77,8 @@ impl ClusterSurvival {
             let description =
                 format!("it survives no failure: the loss of {} would stop it", survival.smallest_outage_set);
             let next_step = format!(
-                "its voters are {}, with the quorum system {}; a majority of three survives one failure",
+                "its voters are {}, with the quorum system {}. To tolerate one failure, use three voters with \
+                 majority quorums",
                 member_names(spec.voters()),
                 spec.quorum
             );
@@ -110,7 +111,7 @@ impl ClusterSurvival {
 
 /// The report of a member that the cluster can count on, or else the reason why it cannot.
 fn usable_report<'a>(report: Option<&'a Report>, leader: Option<&Report>) -> Result<&'a Report, &'static str> {
-    let report = report.ok_or("it does not answer")?;
+    let report = report.ok_or("it does not respond")?;
     let faults = [
         (matches!(report.status.role, ReportedRole::Learner | ReportedRole::Quarantined), "it has no vote"),
         (report.host.storage != Storage::Writable, "its disk does not work"),
@@ -141,7 +142,7 @@ pub fn fault_tolerance_loss(membership: &Membership, change: &Change) -> Option<
     let down: NodeSet = membership.voters.keys().copied().filter(is_down).collect();
     let [failures_before, failures_after] = [&before, &after].map(|layout| layout.survival(down).tolerated_failures());
     let describe_while_down =
-        || format!("the cluster would survive fewer failures while {} does not answer", member_names(down));
+        || format!("the cluster would survive fewer failures while {} does not respond", member_names(down));
     after.describe_regression_from(&before).or_else(|| (failures_after < failures_before).then(describe_while_down))
 }
 
@@ -149,5 +150,5 @@ pub fn fault_tolerance_loss(membership: &Membership, change: &Change) -> Option<
 pub fn check_survival(membership: &Membership, change: &Change, force: bool) -> Result<(), String> {
     fault_tolerance_loss(membership, change)
         .filter(|_| !force)
-        .map_or(Ok(()), |reason| Err(format!("{reason}; --force accepts that")))
+        .map_or(Ok(()), |reason| Err(format!("{reason}; pass --force to continue anyway")))
 }

@@ -29,7 +29,7 @@ pub enum BackupError {
     #[error("{dir} lacks {}: {reason}. {}", describe_state(*at), coverage_hint(dir, reason))]
     Uncovered { dir: String, at: Option<ReplayLimit>, reason: NotRestorable },
     #[error(
-        "{dir} lacks {}, which lies between two timelines: no cluster was archived from {gap}. Give one of these \
+        "{dir} lacks {}, which lies between two timelines: no cluster was archived from {gap}. Specify one of these \
          two revisions",
         describe_state(*at)
     )]
@@ -46,16 +46,16 @@ pub enum BackupError {
     Unreachable(#[from] Unreachable),
     #[error("no backup was taken: {0}{ROLE_HINT}")]
     Denied(MemberError),
-    #[error("another cluster answers at these addresses")]
+    #[error("another cluster responds at these addresses")]
     OtherCluster,
-    #[error("no backup was taken: no member that answers has reached revision {0}")]
+    #[error("no backup was taken: none of the members that respond has reached revision {0}")]
     NoSource(Revision),
     #[error("no backup was taken: {0}")]
     CopiesFailed(MemberErrors),
     /// A member has failed during a copy to a stream, which cannot be rewound.
     #[error("the backup is cut off: {member}: {error}. Run the command again")]
     StreamCutOff { member: String, error: io::Error },
-    #[error("a thread of the follower has ended")]
+    #[error("a thread of the continuous backup has exited")]
     ThreadExited,
 }
 
@@ -156,13 +156,16 @@ pub enum Defect {
     Export,
     #[error("does not hold the state that its name says")]
     Misnamed,
-    #[error("has a wrong date, so it may not be the newest backup. Check the clock, or give the path of a file")]
+    #[error(
+        "has a wrong date, so it may not be the newest backup. Check the clock, or specify the path of a backup \
+        file"
+    )]
     Misdated,
-    #[error("has a higher revision than the backup with the last date. Give the path of the file that you want")]
+    #[error("has a higher revision than the backup with the latest date. Specify the path of the file that you want")]
     AheadOfLast,
     #[error("is not encrypted, although a key was given. If you know who wrote it, add --allow-unencrypted")]
     NotEncrypted,
-    #[error("holds only revision {0}. Give that number, or an archive from `ios backup --follow`")]
+    #[error("holds only revision {0}. Specify that revision, or use an archive from `ios backup --follow`")]
     OnlyRevision(Revision),
     #[error("mixes the files of the clusters {0} and {1}. Choose one with --timeline ID")]
     TwoClusters(ClusterId, ClusterId),
@@ -171,8 +174,9 @@ pub enum Defect {
     #[error("belongs to a running etcd. Take a snapshot with `etcdctl snapshot save`, and stop etcd")]
     EtcdIsRunning,
     #[error(
-        "has no checksum. It is cut off, or it is a database of etcd without its WAL, which may have later writes. \
-         Restore a file from `etcdctl snapshot save`, or member/snap/db in the data directory of a stopped etcd"
+        "has no checksum. Either it is cut off, or it is an etcd database without its WAL, and the WAL may have newer \
+         writes. Restore a file from `etcdctl snapshot save`, or member/snap/db in the data directory of a stopped \
+         etcd"
     )]
     NoChecksum,
     #[error(

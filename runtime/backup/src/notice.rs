@@ -38,7 +38,9 @@ impl fmt::Display for Notice<'_> {
             Self::TaskFails { name, error } => write!(f, "warning: {name} fails, and is tried again: {error}"),
             Self::TaskWorksAgain { name } => write!(f, "{name} works again"),
             Self::WriterFailed { error } => write!(f, "warning: {error}"),
-            Self::NotListed { error } => write!(f, "warning: {error}. Files of failed uploads may outlive --keep-for"),
+            Self::NotListed { error } => {
+                write!(f, "warning: {error}. Files of failed uploads may remain for longer than --keep-for")
+            }
             Self::FileLost { error } => {
                 write!(f, "warning: {error}. Check the storage; `ios backup inspect` shows what can be restored")
             }
@@ -50,8 +52,8 @@ impl fmt::Display for Notice<'_> {
             }
             Self::ForeignFilesKept { dir, cluster } => write!(
                 f,
-                "{dir}: only the files of this cluster, {cluster}, are pruned. Delete the others once you no longer \
-                 need them"
+                "{dir}: only the files of this cluster, {cluster}, are pruned. Delete the files of other clusters \
+                 when you no longer need them"
             ),
             Self::LaterBackupKept { name } => {
                 write!(f, "warning: {name} has a later date than the new backup, so it is kept. Check the clock")

@@ -29,7 +29,7 @@ pub enum StoreError {
     #[error("not obtained: {0}")]
     NotObtained(WhyNotObtained),
     /// This client is no longer the leader of the election. A value that it was proclaiming may have been written.
-    #[error("the lock or the leadership is lost, and another client may have it")]
+    #[error("the lock or the leadership is lost, and another client may hold it now")]
     LeadershipLost,
     /// The operating system denied the client a resource, such as a thread.
     #[error("not done: {0}")]

@@ -68,29 +68,33 @@ macro_rules! settings {
 
 settings! {
     ["cluster"]
-    /// The quorum system for both phases. It applies to the members that are not readers.
+    /// Which sets of members can elect a leader and commit a write. Readers are not part of any quorum.
     promised quorum: parsed("a quorum system in quotes, such as \"majority\"") => cluster.quorum, Change::Quorum;
-    /// How many log indexes may be in flight: index i is proposed only when all up to i - `window` are committed.
+    /// How many log entries may be in progress at once. The leader proposes index i only when all indexes up to i -
+    /// `window` are committed.
     advanced window: number() => cluster.window, Change::Window;
-    /// Leader leases: for a bounded time, the leader serves reads without asking a quorum. This relies on clocks.
+    /// Enables leader leases, which let the leader serve reads for a limited time without contacting a quorum. This is
+    /// safe only if the clocks stay within the given error. Leader leases are unrelated to the leases of keys.
     promised lease: values::lease() => cluster.lease, Change::Lease;
-    /// A client session expires after this much log time without a request. In a running cluster it can only grow.
+    /// A client session expires after this long without a request, measured by the clock of the replicated log. In a
+    /// running cluster, this value can only be raised.
     advanced session_ttl: duration() => cluster.session_ttl, Change::SessionTtl;
     /// A hard limit on the size of the history: above this many bytes, the store discards its oldest revisions. By
     /// default, `history_time` and `memory` in `[node]` cause a compaction long before the history reaches this limit.
     advanced history_bytes: size() => cluster.history_bytes, Change::HistoryBytes;
 
     ["member"]
-    /// The number of the member. It never changes.
+    /// The member's id, which never changes.
     promised id: values::member_id() => member.id;
-    /// The site of the member. Members of one zone may fail together.
+    /// The member's site, such as a data center or an availability zone. Ios assumes that the members of one zone may
+    /// fail together.
     promised zone: values::zone().optional() => member.zone;
-    /// Whether the member counts in quorums, and whether it should lead. The default is "voter". In a running cluster,
-    /// `ios member set` changes it.
+    /// Whether the member counts in quorums, and whether it should become the leader. The default is "voter". To change
+    /// the role in a running cluster, use `ios member set`.
     promised role: choice(&ConfiguredRole::ALL.map(|role| (role.name(), role))).optional() => member.role;
-    /// The address for other members.
+    /// The address at which the other members reach this member.
     promised peer: values::address() => member.peer;
-    /// The address for clients: the native protocol, gRPC and HTTP.
+    /// The address at which clients reach this member. It serves the native protocol, gRPC and HTTP.
     promised client: values::address() => member.client;
     /// An additional address with the same protocols as `client`.
     advanced http: values::address().optional() => member.http;
@@ -98,58 +102,62 @@ settings! {
     advanced etcd: values::address().optional() => member.etcd;
     /// An address that serves only health checks and metrics, without TLS.
     promised metrics: values::address().optional() => member.metrics;
-    /// Where the member listens for other members, if not at `peer`.
+    /// The local address on which the member listens for other members. The default is `peer`.
     promised listen_peer: values::address().optional() => member.listen.peer;
-    /// Where the member listens for clients, if not at `client`.
+    /// The local address on which the member listens for clients. The default is `client`.
     promised listen_client: values::address().optional() => member.listen.client;
-    /// Where the member listens for HTTP, if not at `http`.
+    /// The local address on which the member listens for HTTP. The default is `http`.
     advanced listen_http: values::address().optional() => member.listen.http;
-    /// Where the member listens for etcd clients, if not at `etcd`.
+    /// The local address on which the member listens for etcd clients. The default is `etcd`.
     advanced listen_etcd: values::address().optional() => member.listen.etcd;
-    /// Where the member listens for health checks and metrics, if not at `metrics`.
+    /// The local address on which the member listens for health checks and metrics. The default is `metrics`.
     promised listen_metrics: values::address().optional() => member.listen.metrics;
 
     ["node"]
     /// With "auto", a member whose data directory is empty joins the running cluster and replaces its old disk as a
-    /// voter; `--init` is refused. This is off by default, because a wrong path or a disk that is not mounted looks
-    /// like a lost disk, and the intact old disk would lose its vote permanently.
+    /// voter, and `--init` is rejected. The default is "manual", because a wrong path or an unmounted disk looks like a
+    /// lost disk, and the intact old disk would lose its vote permanently.
     promised replace: choice(&[("manual", Replace::Manual), ("auto", Replace::Auto)]) => file.replace;
     /// With `replace = "auto"`, a new disk becomes the voter once a quorum of the other members has not heard from the
     /// old disk for this long.
     promised replace_after: duration() => file.replace_after;
-    /// Lets `--force-new-cluster` take effect even if the previous start had it too. This is for cluster managers such
-    /// as Pacemaker, which pass the flag only after they have fenced the other members. A takeover is still rejected if
-    /// the other members have a leader or a quorum. Leave this off if the flag may be forgotten in a unit file.
+    /// Lets `--force-new-cluster` take effect even if the previous start had that flag too. This is for cluster
+    /// managers such as Pacemaker, which pass the flag only after they have fenced the other members. A takeover is
+    /// still rejected if the other members have a leader or a quorum. Leave this setting off if somebody might forget
+    /// to remove the flag from a unit file.
     promised repeat_force_new_cluster: boolean() => file.repeat_force_new_cluster;
-    /// For a member that was down while all others moved or were replaced: their new hosts. With TLS, a peer's
-    /// certificate for one of them passes as that of any member. Remove this when the member has caught up.
+    /// Use this setting if all other members have moved or were replaced while this member was down, and list their new
+    /// hosts. With TLS, this member then accepts a peer certificate for any of these hosts as the certificate of any
+    /// member. Remove the setting when the member has caught up.
     advanced admit_hosts: values::names().optional() => file.admit_hosts;
-    /// The version that this member reports to etcd clients. From 3.6 on, `/version` has `storage`, `Status` has
-    /// `downgradeInfo`, and snapshots have this storage version. etcd 3.6 does not start on a snapshot of 3.7.
+    /// The etcd version that this member reports to etcd clients. With 3.6 or later, `/version` includes `storage`,
+    /// `Status` includes `downgradeInfo`, and snapshots have this storage version. Note that etcd 3.6 cannot start from
+    /// a snapshot with version 3.7.
     promised etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
-    /// Hash new passwords by bcrypt with this cost, so that etcd can verify them after a move back. Without it, and for
-    /// passwords of more than 72 bytes, Ios uses Argon2id.
+    /// Hashes new passwords with bcrypt at this cost, so that etcd can verify them if you migrate back to etcd. Without
+    /// this setting, and for passwords of more than 72 bytes, Ios uses Argon2id.
     promised bcrypt_cost: number().within(crate::BCRYPT_COSTS, "4 to 14").optional() => file.bcrypt_cost;
-    /// All memory that this member may use, also under attack or while it receives a snapshot. The quota and the other
-    /// limits are reserved from it. The default is 7/8 of the memory of the machine or the container, and more in a
-    /// container of over 1.3 GiB.
+    /// The total memory that this member may use, even under attack or while it receives a snapshot. The storage quota
+    /// and the other limits are derived from this budget. The default is 7/8 of the memory of the machine or the
+    /// container. A container with more than 1.3 GiB gets a larger share.
     promised memory: size().within(MEMORY_MIN.., "a size of at least \"128MiB\"").optional() => file.memory;
-    /// All disk space that this member may use. The quota is at most a fifth of it. The default is the size of the
-    /// member's files plus the free space, at the start at which that sum was largest.
+    /// The total disk space that this member may use. The storage quota is at most a fifth of this value. At each
+    /// start, the member adds the size of its files to the free space. The default is the largest sum that it has
+    /// measured.
     promised disk: size().within(DISK_MIN.., "a size of at least \"64MiB\"").optional() => file.disk;
-    /// Automatic compaction: old revisions can be read and watched for this long, as far as `memory` allows. A small
-    /// history is kept longer. With zero, only `memory` causes compactions.
+    /// How long old revisions can be read and watched before they are compacted automatically. Ios compacts earlier if
+    /// `memory` runs short, and keeps a small history for longer. With zero, Ios compacts only when memory runs short.
     promised history_time: duration() => file.history_time;
-    /// The number of worker threads for client connections: sockets, TLS, HTTP/2 and protobuf. Each has an equal share
-    /// of `clients_max` and `clients_memory`. With zero, the node's own thread does that work, which takes the least
-    /// CPU time in total.
+    /// The number of worker threads that handle client connections: sockets, TLS, HTTP/2 and protobuf. Each thread gets
+    /// an equal share of `clients_max` and `clients_memory`. With zero, the consensus thread does that work, which
+    /// takes the least CPU time in total.
     promised threads: number().within(0..=THREADS_MAX, "a whole number from 0 to 32") => file.limits.threads;
-    /// The limit of client connections, for all protocols and addresses together. The default follows from
+    /// The maximum number of client connections, for all protocols and addresses together. The default is derived from
     /// `memory`, and is at most 16384.
     promised clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000").optional()
         => file.clients_max;
-    /// The memory budget of all client connections together, for incomplete requests and unsent responses. The
-    /// default follows from `memory`, and is at most 1 GiB.
+    /// The memory budget of all client connections together, for incomplete requests and unsent responses. The default
+    /// is derived from `memory`, and is at most 1 GiB.
     promised clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"").optional() => file.clients_memory;
     /// The idle timeout of the native protocol: a connection without traffic for this long is closed. Zero means never.
     advanced clients_idle: duration() => file.limits.idle;
@@ -164,19 +172,20 @@ settings! {
     /// `--max-txn-ops`.
     promised max_txn_ops: number().within(1..=crate::TXN_OPS_MAX, "a whole number from 1 to 10000")
         => file.limits.transaction_operations;
-    /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add data.
-    /// Deletions, leases and reads still work. The default follows from `memory` and the size of the disk. The lowest
-    /// quota of all voters applies to the cluster.
+    /// The storage quota. While keys and values take more bytes than this, the member rejects requests that add data.
+    /// Deletions, leases and reads still work. The default is derived from `memory` and the size of the disk. The
+    /// lowest quota of all voters applies to the whole cluster.
     promised max_state_bytes: size().optional() => file.max_state_bytes;
     /// Whether the leader announces each committed batch at once, instead of with its next message.
     advanced explicit_commit: boolean() => file.options.explicit_commit;
     /// Whether a batch is sent only to a quorum, and to the other members if the quorum does not respond in time.
     advanced thrifty: choice(&[("on", true), ("off", false)]) => file.options.thrifty;
-    /// Which members run phase 2 for this member while it leads.
+    /// Which members replicate batches (phase 2 of Paxos) on behalf of this member while it is the leader.
     advanced delegate: parsed("\"none\", \"forwarder\", or the number of members that take turns, such as \"2\"")
         => file.options.delegate;
-    /// What a follower does with the writes and leader reads of a native client. It forwards them and invites the
-    /// client to move to the leader, only forwards them, or refuses them. Requests over HTTP are always forwarded.
+    /// What a follower does when a native client sends it a write or a read that needs the leader. With "refer", the
+    /// follower forwards the request and invites the client to reconnect to the leader. With "forward", it only
+    /// forwards the request. With "redirect", it rejects the request. Requests over HTTP are always forwarded.
     advanced participant: parsed("\"refer\", \"forward\" or \"redirect\"") => file.options.participant;
     /// Whether this member serves quorum reads, which involve no leader.
     advanced participant_read: boolean() => file.options.participant_read;
@@ -188,11 +197,11 @@ settings! {
     /// leader waits only for clients that were recently active. It waits for at most 1 ms, or for at most 4 ms if
     /// recent batches were large.
     advanced batch_interval: duration() => file.options.batch_interval;
-    /// Backpressure: the maximum number of requests that wait to be proposed. Further ones are refused as overloaded,
-    /// but an eighth more is reserved for other users. Refreshes of leases and sessions are counted separately.
+    /// The maximum number of requests that wait to be proposed. Further requests are rejected as overloaded, but an
+    /// additional eighth is reserved for other users. Renewals of leases and sessions are counted separately.
     advanced queue_max: number() => file.options.queue_max;
     /// The maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads
-    /// that are ready to be answered. A read waits until it is confirmed and enough of the log is applied.
+    /// that are ready to be served. A read waits until it is confirmed and enough of the log is applied.
     advanced reads_max: number() => file.options.reads_max;
     /// Requests that take at least this long are logged, with the time spent in each phase. Zero turns this logging
     /// off.
@@ -207,30 +216,32 @@ settings! {
     /// the remaining state. Zero turns both rules off.
     advanced snapshot_growth: size() => file.options.snapshot_growth;
     /// The maximum number of batches in the log. At half of this limit, a snapshot is taken. At the limit, the leader
-    /// refuses writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written
-    /// while a snapshot is sent to a peer. Otherwise a newer snapshot replaces the one being sent, and the transfer
-    /// starts again.
+    /// rejects writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written
+    /// while a snapshot is sent to a peer. Otherwise a newer snapshot replaces the snapshot being sent, and the
+    /// transfer starts again.
     advanced length: number() => file.options.length;
     /// Like `length`, but in bytes. It bounds disk space and restart time. A limit below four times the size of the
     /// state causes extra snapshots.
     advanced length_bytes: size() => file.options.length_bytes;
     /// The size of a snapshot block, which is encoded, written and sent in one step.
     advanced snapshot_block: size() => file.options.snapshot_block;
-    /// The pause between two steps of the scrubber, which looks for damage in files and memory. A step reads 256 KiB.
-    /// Zero turns the scrubber off, and new snapshots are then not read back.
+    /// The pause between two steps of the scrubber, a background task that checks files and memory for corruption. A
+    /// step reads 256 KiB. Zero turns the scrubber off, and new snapshots are then not read back for verification.
     advanced scrub_pause: duration() => file.options.scrub_pause;
 
     ["tls"]
-    /// The certificate that this member presents at its `client`, `http` and `etcd` addresses, followed by those of
-    /// intermediate authorities, as PEM. In all paths of this table, `{id}` stands for the member's id, and a relative
-    /// path begins in the directory of this file.
+    /// The certificate that this member presents at its `client`, `http` and `etcd` addresses, followed by any
+    /// intermediate certificates, as PEM. In all paths of this table, `{id}` stands for the member's id, and a relative
+    /// path starts from the directory of the configuration file.
     promised certificate: path().optional() => file.tls.certificate;
     /// The private key of `certificate`, as PEM.
     promised key: path().optional() => file.tls.key;
-    /// Certificate authorities, as PEM. A client that uses TLS then needs a certificate from one of them.
+    /// The certificate authorities (CAs) for clients, as PEM. If this is set, a client that uses TLS needs a
+    /// certificate from one of these CAs.
     promised client_ca: path().optional() => file.tls.client_ca;
     /// With "require", the default, clients must use TLS. With "accept" or "prefer", the member also serves any client
-    /// without TLS. With "accept", the member list that etcd clients receive still has `http://` URLs.
+    /// without TLS. The difference is that with "accept", the member list that etcd clients receive still has `http://`
+    /// URLs.
     promised clients: values::tls_mode().optional() => file.tls.clients;
     /// The certificate that this member presents to other members, as PEM. It must be valid for the host of its `peer`
     /// address, as a server and as a client.
@@ -239,25 +250,28 @@ settings! {
     promised peer_key: path().optional() => file.tls.peer_key;
     /// The certificate authorities of the members, as PEM.
     promised peer_ca: path().optional() => file.tls.peer_ca;
-    /// The common names that the certificate of a member may have. Required if `peer_ca` and `client_ca` share an
-    /// authority. A certificate with one of these names does not authenticate a user.
+    /// The common names that are allowed in the certificate of a member. This is required if `peer_ca` and `client_ca`
+    /// share a CA. A certificate with one of these names does not authenticate a user.
     promised peer_names: values::names().optional() => file.tls.peer_names;
     /// With "require", the default, other members must use TLS. With "accept" or "prefer", the `peer` address also
-    /// serves anyone without TLS. With "accept", this member still connects without TLS.
+    /// serves anyone without TLS. The difference is that with "accept", this member still connects to other members
+    /// without TLS.
     promised peers: values::tls_mode().optional() => file.tls.peers;
-    /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
+    /// Certificate revocation lists, as PEM or DER. A revoked certificate is rejected, and its open connections are
+    /// closed.
     promised revoked: path().optional() => file.tls.revoked;
-    /// Allows the member to listen beyond loopback and to accept passwords at addresses that do not require TLS. Anyone
-    /// in the network can then read the traffic. If a `peer` address does not require TLS, anyone can also read and
-    /// write all data.
+    /// Allows addresses without mandatory TLS to be reachable from other machines, and to accept passwords. Anyone in
+    /// the network can then read the traffic. If a `peer` address does not require TLS, anyone can also read and write
+    /// all data.
     promised insecure: boolean() => file.tls.insecure;
 
     ["timing"]
     /// The interval between the heartbeats of a leader.
     promised heartbeat: duration() => file.options.heartbeat;
-    /// How long a follower waits for a silent leader before it starts an election. A random jitter of up to the same
-    /// length is added. If the connection to the leader broke, it waits only for a quarter of this or two heartbeats,
-    /// whichever is longer. Members wait longer by themselves while links or disks are slow.
+    /// How long a follower waits for a silent leader before it starts an election. A random delay of up to the same
+    /// length is added. If the connection to the leader has closed, the follower waits only for a quarter of this
+    /// timeout or for two heartbeats, whichever is longer. Members automatically wait longer while the network or the
+    /// disks are slow.
     promised election_timeout: duration() => file.options.election_timeout;
 
     ["journal"]

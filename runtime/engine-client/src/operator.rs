@@ -49,10 +49,10 @@ pub enum ChangeError {
     #[error("not done: {leader} cannot be reached: {error}")]
     NotDelivered { leader: NodeId, error: MemberError },
     /// Another change took effect instead of this one. Contains the epoch that is in force.
-    #[error("not done: another change came first; epoch {0} is in force")]
+    #[error("not done: another change was made first; epoch {0} is in force")]
     Superseded(Epoch),
     /// The outcome is unknown: the change might still take effect.
-    #[error("outcome unknown: {0}; repeat the command to find out")]
+    #[error("outcome unknown: {0}; repeat the command to find out whether it has taken effect")]
     Unknown(String),
 }
 

@@ -301,8 +301,9 @@ fn log_waiting_to_bind(name: &str, address: Option<SocketAddr>, kind: &str, erro
         ),
         Some(address) => tracing::warn!(
             name, %address, %error,
-            "waiting to listen for {kind}: this machine does not have the address yet. If it belongs to a gateway in \
-             front of this machine, set listen_peer, listen_client or listen_http in ios.toml to a local address"
+            "waiting to listen for {kind}: this machine does not have the address yet. If the address belongs to a \
+             gateway in front of this machine, listen on a local address instead: set listen_peer, listen_client \
+             or listen_http in ios.toml, or change --listen-peer-urls or --listen-client-urls"
         ),
     }
 }

@@ -90,7 +90,7 @@ impl AuditLog {
             self.reasons.clear();
             let suppressed: u64 = std::mem::take(&mut self.limiters).values().map(LogLimiter::suppressed).sum();
             if suppressed > 0 {
-                tracing::warn!(target: "audit", suppressed, "further requests were refused");
+                tracing::warn!(target: "audit", suppressed, "more requests were rejected than could be logged");
             }
         }
     }

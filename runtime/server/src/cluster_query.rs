@@ -39,8 +39,8 @@ pub enum NoReplyReason {
 impl NoReplyReason {
     pub(crate) fn reason(self) -> &'static str {
         match self {
-            Self::NoLink => "there is no link to it",
-            Self::Timeout => "it did not answer in time",
+            Self::NoLink => "there is no connection to it",
+            Self::Timeout => "it did not respond in time",
             Self::OtherVersion => "it runs another version",
             Self::StalePermissions => "its copy of the users and roles is out of date",
         }

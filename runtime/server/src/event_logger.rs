@@ -91,8 +91,9 @@ kinds! {
 pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Nanos>) {
     if let Some(heartbeat) = heartbeat {
         tracing::warn!(
-            "`heartbeat` is too long for the lease of the cluster, so this member uses {heartbeat} while it leads. Set \
-             a shorter `heartbeat` in [timing], or a longer lease with `ios cluster set`"
+            "`heartbeat` is too long for the lease of the cluster, so this member uses {heartbeat} while it leads. \
+             Shorten the heartbeat interval (`heartbeat` in [timing], or --heartbeat-interval), or set a longer \
+             lease with `ios cluster set`"
         );
     }
 }
@@ -117,7 +118,7 @@ impl NodeEventLogger {
         declare(Kind::Promised, "ios_elections_total", "Elections that this member has taken part in");
         let help = "Comparisons in which the state of another member differed from this member's";
         declare(Kind::StateDiffers, "ios_state_mismatches_total", help);
-        let help = "Writes refused because of overload: the queue was too long, or they waited in it too long";
+        let help = "Writes rejected because of overload: the queue was full, or they waited in the queue for too long";
         declare(Kind::Shed, "ios_requests_shed_total", help);
         Self { counts, limiters: BTreeMap::new() }
     }
@@ -145,7 +146,12 @@ impl NodeEventLogger {
         let limiter = self.limiters.entry((kind, link_peer)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
         if let Some(suppressed) = limiter.record(now) {
             if suppressed > 0 {
-                tracing::info!(note = NAMES[kind], suppressed, "lines like the next one were suppressed");
+                tracing::info!(
+                    note = NAMES[kind],
+                    suppressed,
+                    "similar log messages were suppressed; the next line \
+                    is an example"
+                );
             }
             log(event, is_voter);
         }
@@ -219,10 +225,14 @@ fn log(event: &NodeEvent, is_voter: bool) {
         NodeEvent::Leading { view, recovered } => tracing::info!(%view, %recovered, "leading"),
         NodeEvent::WindowOpened { view, commit_index } => tracing::info!(%view, %commit_index, "taking requests"),
         NodeEvent::SteppedDown { view, reason } => tracing::info!(%view, why = ?reason, "stepped down"),
-        NodeEvent::HandingOver { to } => tracing::info!(%to, "handing over to a member with a better role"),
-        NodeEvent::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new configuration is in force"),
+        NodeEvent::HandingOver { to } => tracing::info!(%to, "transferring the leadership to a member whose \
+            configured role makes it a better leader"),
+        NodeEvent::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new cluster configuration has taken \
+            effect"),
         NodeEvent::Quarantined(reason) => tracing::error!("this member is in quarantine: {reason}"),
-        NodeEvent::Shed => tracing::warn!("overloaded: a write was refused, because it could not be committed in time"),
+        NodeEvent::Shed => {
+            tracing::warn!("overloaded: a write was rejected, because it could not be committed in time")
+        }
         NodeEvent::LogRepaired => tracing::info!("all lost records are repaired"),
         NodeEvent::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
         NodeEvent::BatchUnreadable { index } => {
@@ -232,14 +242,14 @@ fn log(event: &NodeEvent, is_voter: bool) {
             tracing::warn!(%file, "a file is damaged or missing; replacing it. Check the disk")
         }
         NodeEvent::SnapshotLost { index } => {
-            tracing::warn!(%index, "the disk lost a snapshot; it is replaced from memory or by another member");
+            tracing::warn!(%index, "a snapshot on the disk is lost; replacing it from memory or from another member");
         }
         NodeEvent::StateDropped { index } => tracing::info!(
             %index,
-            "loading a peer's snapshot in place of the old data, because both do not fit into memory; \
-             this member serves no reads until it has finished"
+            "discarding the old data to load a peer's snapshot, because the two do not fit into memory together; this \
+             member serves no reads until the snapshot is loaded"
         ),
-        NodeEvent::Restored { index, .. } => tracing::info!(%index, "opened with the state of a snapshot"),
+        NodeEvent::Restored { index, .. } => tracing::info!(%index, "loaded the state from a snapshot"),
         NodeEvent::Receiving { from, index, number } => tracing::info!(%from, %index, number, "receiving a snapshot"),
         NodeEvent::Installed { index, .. } => tracing::info!(%index, "installed a peer's snapshot"),
         NodeEvent::StateDiffers { from, index } => {

@@ -116,9 +116,10 @@ pub(crate) struct ElectionCounter {
 
 impl ElectionCounter {
     pub(crate) fn new(registry: &Registry) -> Self {
-        let help = "Elections that began with an election timeout. Leadership transfers and orderly stops do not count";
+        let help =
+            "Elections that began with an election timeout. Leadership transfers and graceful shutdowns do not count";
         let total = registry.counter("ios_unplanned_elections_total", help);
-        let help = "Leaders that this member has seen take office, itself and the first one included";
+        let help = "Leader changes that this member has seen, including the first leader and its own elections";
         let leader_changes = registry.counter("etcd_server_leader_changes_seen_total", help);
         Self { leader_timed_out: false, times: VecDeque::new(), total, last_leader_view: None, leader_changes }
     }
@@ -203,7 +204,8 @@ pub(crate) fn check_loopback(
             tracing::warn!(
                 name = own_address, %address, other,
                 "other members cannot reach this one: its name resolves to a loopback address on this machine. \
-                 Correct /etc/hosts, or set listen_peer = \"0.0.0.0:{port}\", and listen_client likewise"
+                 Correct /etc/hosts, or listen on all addresses: set listen_peer = \"0.0.0.0:{port}\" and \
+                 listen_client likewise, or use 0.0.0.0 in --listen-peer-urls and --listen-client-urls"
             );
         }
     };

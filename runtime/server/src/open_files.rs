@@ -26,8 +26,9 @@ pub(crate) fn fit_client_limits(limits: ClientLimits) -> ClientLimits {
             open_files,
             clients_max = limits.connections,
             connections,
-            "the system allows fewer open files than clients_max needs, so fewer clients are accepted; raise the hard \
-             limit (ulimit -Hn, or LimitNOFILE= of systemd), or lower clients_max"
+            "the limit of open files is too low for the maximum number of clients, so fewer clients are accepted; \
+             raise the hard limit (ulimit -Hn, or LimitNOFILE= of systemd), or lower clients_max \
+             (IOS_NODE_CLIENTS_MAX)"
         );
     }
     ClientLimits { connections, ..limits }

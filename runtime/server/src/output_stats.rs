@@ -71,7 +71,7 @@ impl OutputStats {
         let labels = labels.map(|(name, value)| (name, value.to_owned())).to_vec();
         registry.add(
             "etcd_server_apply_duration_seconds",
-            "Time of a step of the node that applies log entries. One step applies many writes, so `op` is `Batch`",
+            "Time to apply committed log entries in one step. A step applies many writes, so `op` is always `Batch`",
             LabeledSeries(vec![(labels, apply_duration.clone())]),
         );
         Self {
@@ -80,18 +80,19 @@ impl OutputStats {
             apply_duration,
             slow_applies: registry.counter(
                 "etcd_server_slow_apply_total",
-                "Steps of the node that applied log entries and took `slow_request` or longer",
+                "Steps that took `slow_request` or longer to apply log entries",
             ),
             compacted,
             last_compaction: registry.gauge(
                 "etcd_debugging_mvcc_db_compaction_last",
-                "The Unix time at which this process last applied a compaction; 0 before the first",
+                "The Unix time at which this process last applied a compaction; 0 if it has applied none",
             ),
             heartbeat_interval: options.heartbeat,
             last_heartbeat: None,
             late_heartbeats: registry.counter(
                 "etcd_server_heartbeat_send_failures_total",
-                "Heartbeats that this member has sent more than twice the setting `heartbeat` after the previous one",
+                "Heartbeats that this member has sent late: more than two heartbeat intervals after the previous \
+                 heartbeat",
             ),
             snapshot_begun_at: None,
             snapshot_duration: registry.declare(
@@ -170,17 +171,17 @@ impl IncomingSnapshots {
             ),
             in_progress: registry.declare(
                 "etcd_network_snapshot_receive_inflights_total",
-                "1 while this member receives a snapshot from that member",
+                "1 while this member receives a snapshot from the member in the label",
                 Family::default(),
             ),
             successes: registry.declare(
                 "etcd_network_snapshot_receive_success",
-                "Counts the snapshots from another member that this member has installed",
+                "Snapshots that this member has received from another member and installed",
                 Family::default(),
             ),
             failures: registry.declare(
                 "etcd_network_snapshot_receive_failures",
-                "Counts the transfers of a snapshot that this member has given up, or has replaced by another",
+                "Snapshot transfers that this member has aborted, or has replaced with another transfer",
                 Family::default(),
             ),
             durations: registry.declare(
@@ -229,7 +230,7 @@ impl OutgoingSnapshots {
             transfers: BTreeMap::new(),
             successes: registry.declare(
                 "etcd_network_snapshot_send_success",
-                "Counts the snapshots whose last block this member has sent to another member",
+                "Snapshots that this member has completely sent to another member",
                 Family::default(),
             ),
             durations: registry.declare(

@@ -23,8 +23,8 @@ pub fn clock_warning(origin: Origin) -> Option<String> {
 /// Returns a warning if `revision` has too many digits for some clients.
 pub fn long_revisions_warning(revision: u64) -> Option<&'static str> {
     (revision >= LONG_REVISION_MIN).then_some(
-        "the revisions of this data have more than 14 digits, and they can never decrease. Clients written in Lua, \
-         such as APISIX, round them and silently miss changes. Other clients are not affected. If you have such \
-         clients, see \"Revisions with 16 digits\" in the documentation of backups",
+        "the revisions of this data have more than 14 digits, and revisions can never decrease. Clients written in \
+         Lua, such as APISIX, round such revisions and silently miss changes. Other clients are not affected. If \
+         you have Lua clients, see \"Revisions with 16 digits\" in the documentation of backups",
     )
 }

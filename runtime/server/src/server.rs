@@ -587,7 +587,9 @@ fn listen_at(socket: BoundSocket, certificates: Option<&Certificates>) -> Result
     let warning = match required_tls(socket.scheme, certificates) {
         None => Some("without requiring TLS: anyone who reaches it may use it"),
         Some(certificates) if certificates.needs_certificates() => None,
-        Some(_) => Some("with TLS, but without an authority such as client_ca: nobody needs a certificate"),
+        Some(_) => {
+            Some("with TLS, but without a CA for clients (client_ca or --trusted-ca-file): nobody needs a certificate")
+        }
     };
     Ok(socket.listen(warning)?.with_tls(certificates.cloned()))
 }
@@ -660,8 +662,8 @@ fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Confi
     };
     if !known_specs.into_iter().any(has_settings) {
         tracing::warn!(
-            "the settings in [cluster] are not in force: they only bootstrap a cluster. See `ios cluster show`, and \
-             change them with `ios cluster set`"
+            "the settings in [cluster] are not in force: they apply only when a cluster is created. `ios cluster \
+             show` prints the current settings, and `ios cluster set` changes them"
         );
     }
     // A member that joined later is not in the genesis configuration, so compare only with the configurations that
@@ -678,8 +680,8 @@ fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Confi
         zone.zip(node.membership().voters.get(&config.node)).is_some_and(|(zone, voter)| *zone != voter.addresses.zone);
     if has_other_zone || has_other_roles {
         tracing::warn!(
-            "a role or a zone in [[member]] is not in force: the cluster has recorded another. See `ios member ls`, \
-             and change it with `ios member set`"
+            "a role or a zone in [[member]] is not in force, because the cluster has stored a different value. `ios \
+             member ls` prints the current values, and `ios member set` changes them"
         );
     }
 }

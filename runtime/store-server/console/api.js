@@ -59,7 +59,7 @@ async function request(path, options, timeoutMs = TIMEOUT_MAX_MS) {
     response = await fetch(`../${path}`, { ...options, headers, signal });
     body = await (response.headers.get("Content-Type") === "application/json" ? response.json() : response.text());
   } catch {
-    throw new ApiError("gone", "the member does not answer");
+    throw new ApiError("gone", "the member does not respond");
   }
   if (response.ok) return body;
   const kind = kindOf(response.status, body.message ?? body);

@@ -105,8 +105,8 @@ function sidebar({ member, leader, user, by_certificate, isMonitor }) {
 function banner({ member, leader, revision = 0, isMonitor }, showsStaleData) {
   if (identity.error?.kind === "unavailable" && !isMonitor) return notice("bad", "No leader.", prose(LEADERLESS_LOGIN));
   if (identity.error && isLocal) {
-    const hint = prose("This is the last state, and the console keeps trying while `ios ui` runs.");
-    return notice("bad", "The cluster does not answer.", hint, h("p", sentence(identity.error.message)));
+    const hint = prose("This page shows the last known state. The console keeps retrying while `ios ui` runs.");
+    return notice("bad", "The cluster does not respond.", hint, h("p", sentence(identity.error.message)));
   }
   if (identity.error) {
     const others = members.filter((other) => other.name !== member && /^https?:\/\//.test(other.clientURLs?.[0]));
@@ -115,15 +115,15 @@ function banner({ member, leader, revision = 0, isMonitor }, showsStaleData) {
       h("a", { href: `${other.clientURLs[0]}/ui/${location.hash}` }, other.name),
     ]);
     const hint = links.length > 0 && [" Other members:", links];
-    const problem = identity.error.kind === "gone" ? "does not answer" : `refuses: ${identity.error.message}`;
-    return notice("bad", `${member} ${problem}.`, "This is its last state, and the console keeps trying.", hint);
+    const problem = identity.error.kind === "gone" ? "does not respond" : `reports: ${identity.error.message}`;
+    return notice("bad", `${member} ${problem}.`, "This page shows the last known state. Retrying.", hint);
   }
   if (!isStale()) return false;
   return notice(
     "bad",
-    leader ? `${member} gets no answer from a quorum.` : `${member} has no leader.`,
-    showsStaleData && `This is its own copy at revision ${revision}, which may be stale. `,
-    "Nothing can be changed here for now. ",
+    leader ? `${member} cannot reach a quorum.` : `${member} has no leader.`,
+    showsStaleData && `This page shows the member's own data at revision ${revision}, which may be out of date. `,
+    "Writes through this member fail until it reaches a leader with a quorum. ",
     isMonitor && page.section !== "events" && h("a", { href: href("events") }, "What happened?"),
   );
 }

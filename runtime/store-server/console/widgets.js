@@ -47,7 +47,7 @@ export function loaded({ value, error }, draw, whenForbidden = () => forbidden("
     const warning = error && h("p.stale-note", `Not up to date: ${error.message}.`);
     return h("div.loaded", { class: error && "stale" }, draw(value), warning);
   }
-  if (error) return empty("alert", "This cannot be loaded", `${sentence(error.message)}. The console keeps trying.`);
+  if (error) return empty("alert", "This cannot be loaded", `${sentence(error.message)}. Retrying.`);
   return h("div.skeleton", { role: "progressbar", "aria-label": "Loading" }, h("span"), h("span"), h("span"));
 }
 

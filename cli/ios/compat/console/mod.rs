@@ -74,7 +74,7 @@ fn each_question_of_an_incident_is_answered_within_three_clicks() {
 
     browser.open_console_page("/locks");
     browser.click(&format!("{lock} button"), "Revoke");
-    browser.expect("dialog", "The holder runs on until it notices");
+    browser.expect("dialog", "The holder keeps running until it notices");
     browser.click("dialog button", "Revoke lease");
     browser.wait(&format!("!document.body.textContent.includes('pid {}')", incident.holder_pid));
 }
@@ -102,14 +102,14 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     browser.expect(".findings .command", diagnostic["commands"][0].as_str().unwrap());
 
     let follower_tab = std::mem::replace(&mut browser.tab, leader_tab);
-    browser.expect(".banner", &format!("n{leader} does not answer"));
+    browser.expect(".banner", &format!("n{leader} does not respond"));
     browser.click(".banner a", &format!("n{third}"));
     browser.expect(".brand", &format!("n{third}"));
 
     browser.tab = follower_tab;
     cluster.signal(third, Signal::STOP);
     browser.expect(".banner", "has no leader");
-    browser.expect(".findings", "there is no leader, and 1 of 3 members answer");
+    browser.expect(".findings", "there is no leader, and 1 of 3 members respond");
     browser.wait("!document.querySelector('.findings').innerText.includes('--accept-loss')");
     browser.click(".findings > :last-child summary", "Last resort");
     browser.expect(".last-resorts[open] .command", "--accept-loss");

@@ -55,7 +55,7 @@ fn users_see_and_change_only_what_their_roles_allow() {
     browser.expect(".login .notice", "Authentication failed");
     browser.fill("password", "right");
     browser.press(Key::Enter);
-    browser.expect("main", "These are your own rights");
+    browser.expect("main", "These are your own permissions");
     for view in ["/overview", "/keys", "/key?key=secret/plan", "/history?prefix=secret/", "/locks", "/locks?tab=leases"]
     {
         browser.open_console_page(view);

@@ -55,9 +55,7 @@ fn monitoring_page_finds_a_dead_member() {
     terminal.elect_n0();
     terminal.type_block(&healthy);
     terminal.run("ios dev fault crash n2");
-    // The output shows how to restart the dead member. That command includes the member's environment variables.
-    let settings = SLOW_ELECTIONS.trim_start_matches("export ");
-    terminal.type_block(&degraded.replace("ios serve", &format!("{settings} ios serve")));
+    terminal.type_block(&degraded);
 }
 
 /// The rows depend on what clients are doing at the time, so only the headers of the tables are compared.

@@ -13,7 +13,7 @@ use iosdb_admin::{
     security::{Check, Verdict, check_members},
 };
 use iosdb_client::Tls;
-use iosdb_config::{ClusterFile, MemberConfig};
+use iosdb_config::{ClusterFile, MemberConfig, shell_commands::with_runnable_commands};
 use iosdb_core::{Addresses, Membership, NodeId};
 use serde_json::{Value, json};
 
@@ -52,9 +52,9 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     } else {
         let row = |(id, (control, name, verdict)): &(Option<NodeId>, Check)| {
             let target = id.map_or("cluster".to_owned(), |id| id.to_string());
-            [&target, *control, *name, verdict.label_and_explanation().0, verdict.label_and_explanation().1]
-                .map(str::to_owned)
-                .to_vec()
+            let (label, explanation) = verdict.label_and_explanation();
+            let explanation = with_runnable_commands(explanation);
+            [target.as_str(), *control, *name, label, &*explanation].map(str::to_owned).to_vec()
         };
         print_bytes(
             format_table(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(checks.iter().map(row)))

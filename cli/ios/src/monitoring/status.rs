@@ -271,11 +271,11 @@ mod tests {
             n1    127.0.0.1:8081  follower  1.n0  n0      10         10       0    v2, acts as v1
             n2    127.0.0.1:8082  ?         ?     ?       ?          ?        ?    ?
 
-            error    n2 at 127.0.0.1:8082: it does not answer (refused)
+            error    n2 at 127.0.0.1:8082: it does not respond (refused)
                      start its program again, with `restart`
 
             LAST RESORT, only if the steps above cannot help. This can lose data.
-                     n2 at 127.0.0.1:8082: if its data is lost, let an empty directory take its place: start it with `join`
+                     n2 at 127.0.0.1:8082: if its data is lost, let it rejoin with an empty directory: start it with `join`
         "#]]
             .assert_eq(&StatusReport { members: &members, diagnostics: &diagnose(&members) }
                 .table(NARROW_COLUMN_COUNT));

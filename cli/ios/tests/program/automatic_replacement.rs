@@ -26,7 +26,7 @@ fn empty_directory_replaces_a_lost_disk_after_the_timeout() {
     let (lost, leader) = lose_follower_disk(&mut cluster);
     let started = Instant::now();
     cluster.start_member(lost);
-    cluster.await_log(lost, "which may be destroyed");
+    cluster.await_log(lost, "and may be destroyed");
     assert!(started.elapsed() >= Duration::from_secs(3));
     eventually("the replacement is ready", || get(cluster.http_address(lost), "/readyz").0 == 200);
     assert_both_vote(&mut cluster, lost, leader);
@@ -70,7 +70,7 @@ fn restarted_replacement_waits_for_a_quorum() {
     std::thread::sleep(Duration::from_secs(1));
     let started = Instant::now();
     cluster.start_member(third);
-    cluster.await_log(lost, "which may be destroyed");
+    cluster.await_log(lost, "and may be destroyed");
     assert!(started.elapsed() >= Duration::from_secs(2));
     assert_eq!((voters(&cluster), members_with_role(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
 }

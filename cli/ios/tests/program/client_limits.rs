@@ -45,7 +45,7 @@ fn with_a_low_limit_of_open_files_clients_are_rejected_with_a_reason() {
     assert!(rejected_get.status.code() == Some(4) && stderr.contains("overloaded"), "{stderr}");
     let status = cluster.command(&["status"]).output().unwrap();
     let table = String::from_utf8_lossy(&status.stdout);
-    assert!(table.contains("leader") && table.contains("it has refused clients"), "operators are answered: {table}");
+    assert!(table.contains("leader") && table.contains("it has rejected clients"), "operators are answered: {table}");
     assert_eq!(status.status.code(), Some(8));
     let log = cluster.log(0);
     assert!(log.contains("\"connections\":24") && log.contains("raise the hard limit"), "{log}");

@@ -203,7 +203,7 @@ fn reducing_fault_tolerance_needs_force_and_is_reported() {
     let follower = (cluster.leader() + 1) % 3;
     cluster.kill(follower);
     assert_failures_survived(&cluster, 0);
-    assert!(cluster.ios(&["quorum"]).contains(&format!("n{follower} counts as failed: it does not answer")));
+    assert!(cluster.ios(&["quorum"]).contains(&format!("n{follower} counts as failed: it does not respond")));
     assert!(doctor_report(&cluster).contains("note     the cluster survives no further failure"));
     let removal_output = cluster.command(&["member", "remove", &follower.to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&removal_output.stderr).contains("will survive no failure"), "{removal_output:?}");

@@ -190,6 +190,23 @@ fn doctor_blames_the_network_for_a_partition_that_leaves_connections_open() {
 }
 
 #[test]
+fn doctor_restarts_a_member_through_ios_dev() {
+    let script = r#"
+        ios dev fault crash n2
+        ios doctor >"$TMPDIR/report" || :
+        cat "$TMPDIR/report"
+        restart=$(grep 'dev fault restart n2' "$TMPDIR/report")
+        IOS_DEV_SOCKET=/nowhere sh -c "$restart"
+        ios health --wait
+        ios dev fault crash all
+        ios doctor --timeout 1s || :"#;
+    let temporary = tempfile::tempdir().unwrap();
+    let (code, printed) = exit_code_and_output(&mut dev_with_script(temporary.path(), "", script));
+    assert!(code == 0 && printed.contains("dev fault restart n0 --socket "), "{code}: {printed}");
+    assert!(!printed.contains(" serve --id"), "{printed}");
+}
+
+#[test]
 fn faults_are_accepted_from_the_terminal_and_from_the_same_user() {
     let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&keyboard).and_then(|()| unlockpt(&keyboard)).unwrap();

@@ -391,6 +391,6 @@ fn faults_need_the_variable_and_the_test_marker_and_the_marker_persists() {
         }
         let body = br#"{"peerURLs": ["http://127.0.0.1:1"], "isLearner": true}"#;
         let rejection = send_request(member.parse().unwrap(), "POST /v3/cluster/member/add", "", body).body;
-        assert!(String::from_utf8_lossy(&rejection).contains("it keeps its members"), "{rejection:?}");
+        assert!(String::from_utf8_lossy(&rejection).contains("its members cannot be changed"), "{rejection:?}");
     }
 }

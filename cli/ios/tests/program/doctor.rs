@@ -55,7 +55,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
     );
     let entries = doctor_diagnostics(&cluster);
     let is_follower_unreachable = |(node, problem): &(Option<u64>, String)| {
-        *node == Some(u64::from(follower)) && problem.starts_with("it does not answer (")
+        *node == Some(u64::from(follower)) && problem.starts_with("it does not respond (")
     };
     assert!(entries.len() == 1 && is_follower_unreachable(&entries[0]), "{entries:?}");
 
@@ -63,7 +63,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
     eventually("the leader steps down", || cluster.status(leader).is_some_and(|status| status.leader.is_none()));
     let (lines, code) = run_with_json_output(&cluster, &["health"]);
     let reason = lines[3]["why_not"].as_str().unwrap();
-    assert!(code == 6 && reason.contains("there is no leader, and 1 of 3 members answer"), "{code}: {lines:?}");
+    assert!(code == 6 && reason.contains("there is no leader, and 1 of 3 members respond"), "{code}: {lines:?}");
     let (entries, code) = run_with_json_output(&cluster, &["doctor"]);
     assert!(
         code == 6 && entries[0]["what"].as_str().unwrap().starts_with("new writes cannot be committed"),
@@ -158,7 +158,7 @@ fn doctor_lists_the_configured_members_when_all_are_down() {
     let cluster = Cluster::prepare(2, "");
     let output = cluster.command(&["doctor", "--timeout", "200ms"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.contains(&format!("n1 at {}: it does not answer", cluster.client_address(1))), "{text}");
+    assert!(text.contains(&format!("n1 at {}: it does not respond", cluster.client_address(1))), "{text}");
     assert!(text.contains("ios serve --id 1 ") && !text.contains("knows it") && !text.contains("--join"), "{text}");
 }
 

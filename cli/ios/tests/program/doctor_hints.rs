@@ -11,14 +11,14 @@ fn doctor_hint_heals_the_cluster() {
     let mut operator = OperatedCluster::new();
 
     operator.cluster.kill(0);
-    let diagnostic = operator.await_diagnostic(0, "it does not answer (connection refused)");
+    let diagnostic = operator.await_diagnostic(0, "it does not respond (connection refused)");
     operator.follow(&diagnostic);
     operator.wait_until_healthy("a killed member is back");
 
     // A member has lost its data.
     operator.cluster.kill(2);
     fs::remove_dir_all(operator.cluster.data(2)).unwrap();
-    let diagnostic = operator.await_diagnostic(2, "let an empty directory take its place");
+    let diagnostic = operator.await_diagnostic(2, "let it rejoin with an empty directory");
     operator.follow(&diagnostic);
     operator.wait_until_healthy("a member with an empty directory has taken its place");
 }

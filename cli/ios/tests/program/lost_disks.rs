@@ -35,7 +35,7 @@ fn one_command_replaces_a_lost_disk() {
     cluster.ios(&["put", "a", "1"]);
     let (lost, leader) = lose_follower_disk(&mut cluster);
     cluster.start_with_empty_data(lost, &["--replace"]);
-    eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
+    eventually("the new disk votes", || cluster.log(lost).contains("and may be destroyed"));
     assert_eq!((voters(&cluster), members_with_role(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
     assert_both_vote(&mut cluster, lost, leader);
 }
@@ -49,7 +49,7 @@ fn a_replacement_continues_after_a_restart() {
     eventually("the new disk is a learner", || members_with_role(&cluster, &["learner"]) == [lost]);
     cluster.kill(lost);
     cluster.start_with_empty_data(lost, &["--replace"]);
-    eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
+    eventually("the new disk votes", || cluster.log(lost).contains("and may be destroyed"));
     eventually("the disk is no longer joining", || !Directory::is_joining(&cluster.data(lost)));
 }
 
@@ -62,13 +62,13 @@ fn replaced_disk_does_not_request_to_become_a_voter_again() {
     cluster.kill(id);
     fs::rename(cluster.data(id), &old_data).unwrap();
     cluster.start_with_empty_data(id, &["--replace"]);
-    eventually("the new disk votes", || cluster.log(id).contains("which may be destroyed"));
+    eventually("the new disk votes", || cluster.log(id).contains("and may be destroyed"));
     cluster.kill(id);
     fs::remove_dir_all(cluster.data(id)).unwrap();
     fs::rename(&old_data, cluster.data(id)).unwrap();
     cluster.start_with_empty_data(id, &["--replace"]);
     assert_eq!(cluster.wait(id), Some(0), "the old disk learns of its removal, and the member stops");
-    assert_eq!(cluster.log(id).matches("which may be destroyed").count(), 1);
+    assert_eq!(cluster.log(id).matches("and may be destroyed").count(), 1);
 }
 
 #[test]
@@ -82,7 +82,8 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
     let suggested_command = || {
         let mut serve = cluster.command(&["serve", "--id", &lost.to_string()]);
         let stderr = String::from_utf8(serve.arg("--data").arg(cluster.data(lost)).output().unwrap().stderr).unwrap();
-        let command = stderr.split_once("can take its place:\n").unwrap_or_else(|| panic!("{stderr}")).1.trim();
+        let command =
+            stderr.split_once("can rejoin with an empty directory:\n").unwrap_or_else(|| panic!("{stderr}")).1.trim();
         assert!(command.ends_with(" --replace") && !command.contains("&&"), "{stderr}");
         command.to_owned()
     };

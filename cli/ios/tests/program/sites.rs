@@ -120,7 +120,7 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
             2,
             "\"wets\" is neither a member nor a zone. The members are n0, n1, n2, and the zones are west",
         ),
-        ("n2=reader", 4, "no failure of a member, instead of 1; --force accepts that"),
+        ("n2=reader", 4, "no failure of a member, instead of 1; pass --force to continue anyway"),
         ("n7=voter", 2, "\"n7\" is neither a member nor a zone"),
         ("n0=witness", 2, "write preferred, voter, tiebreaker or reader"),
         ("n0", 2, "write n0=ROLE, or add --zone ZONE"),
@@ -176,7 +176,7 @@ fn role_change_that_reduces_fault_tolerance_is_rejected_without_force() {
         let rows: Value = serde_json::from_str(&run(&cluster, "member ls -o json")).unwrap();
         rows[4]["silent_ms"].as_u64().is_some_and(|silent_ms| silent_ms > 2000)
     });
-    assert_exit_and_output(&cluster, "member set n3=reader n4=voter", 4, "while n4 does not answer");
+    assert_exit_and_output(&cluster, "member set n3=reader n4=voter", 4, "while n4 does not respond");
 }
 
 #[test]

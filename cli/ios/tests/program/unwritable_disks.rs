@@ -48,7 +48,7 @@ fn the_other_members_stay_healthy_when_one_loses_its_directory() {
     assert_eq!(cluster.ios(&["get", "a"]), "2\n");
     let diagnostics = doctor_report(&cluster);
     let member_label = format!("n{lost} at ");
-    assert!(diagnostics.contains("let an empty directory take its place"), "{diagnostics}");
+    assert!(diagnostics.contains("let it rejoin with an empty directory"), "{diagnostics}");
     assert!(
         diagnostics.lines().filter(|line| line.starts_with("error")).all(|line| line.contains(&member_label)),
         "{diagnostics}"

@@ -204,7 +204,10 @@ async fn wait_for_epoch(call: &Call, change: &Change, force: bool, deadline: Tim
         match membership.progress_of(change) {
             ChangeProgress::Done => return Ok(membership),
             ChangeProgress::Lost => {
-                return Err(change_rejected(format!("another change came first; epoch {} is in force", change.epoch)));
+                return Err(change_rejected(format!(
+                    "another change was made first; epoch {} is in force",
+                    change.epoch
+                )));
             }
             ChangeProgress::Pending if call.now() < deadline => call.sleep(POLL_INTERVAL).await,
             ChangeProgress::Pending | ChangeProgress::Unknown => return Err(Rejection::Deposed { leader: None }.into()),
@@ -257,8 +260,8 @@ fn configured_id(membership: &Membership, id: u64) -> Result<NodeId, Error> {
     let node = node_id(membership, id)?;
     if !is_in_configuration(membership, node) {
         return Err(change_rejected(format!(
-            "{node} is a learner that is in no configuration yet. To remove it, stop its process. To change its \
-             address, edit its ios.toml and restart it"
+            "{node} is a learner that has not been added to the cluster yet. To remove it, stop its process. To \
+             change its address, edit its ios.toml and restart it"
         )));
     }
     Ok(node)

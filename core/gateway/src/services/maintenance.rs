@@ -147,7 +147,11 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
         measure_database(call, snapshot.meta, Writer::new(head.clone(), call.version())).await?;
     if layout.non_bcrypt_hashes > 0 {
         let users = layout.non_bcrypt_hashes;
-        tracing::warn!(users, "an etcd that restores this snapshot cannot verify some passwords; see `bcrypt_cost`");
+        tracing::warn!(
+            users,
+            "if this snapshot is restored into etcd, etcd cannot verify some of the passwords; see \
+            the setting `bcrypt_cost`"
+        );
     }
     let header = call.header(snapshot.revision);
     let mut checksum = Checksum::default();

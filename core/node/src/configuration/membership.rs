@@ -150,8 +150,8 @@ pub enum EditError {
     NotAMember(NodeId),
     /// No learner with this id is connected.
     #[error(
-        "no new disk waits for a vote as {0}; unless `ios status` shows that {0} already works, run on its \
-         machine: ios serve --id {id} --config FILE --data DIR --join HOST:PORT (with the package: \
+        "no new disk waits for a vote as {0}. Check with `ios status` whether {0} already works. If it does not, run \
+         this on its machine: ios serve --id {id} --config FILE --data DIR --join HOST:PORT (with the package: \
          systemctl restart ios)",
         id = .0.0
     )]
@@ -161,8 +161,8 @@ pub enum EditError {
     SameAddress(NodeId, NodeId, String),
     /// The edit changes the members but keeps a quorum system that is specific to the current members.
     #[error(
-        "the quorum system {0} is specific to the members that vote now, so a change of them needs a new \
-         one; add --quorum SYSTEM"
+        "the quorum system {0} depends on the current voters, so changing the voters needs a new quorum system; add \
+         --quorum SYSTEM"
     )]
     NeedsNewQuorumSystem(QuorumSpec),
     /// The edit would exceed the maximum of 8 reservations.

@@ -93,7 +93,7 @@ impl fmt::Display for Lease {
 
 /// The error for text that is not a lease.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("\"{0}\" is not a lease, such as 300ms/500ppm")]
+#[error("\"{0}\" is not a lease; write a duration and a maximum clock error, such as 300ms/500ppm")]
 pub struct LeaseConfigError(String);
 
 impl FromStr for Lease {

@@ -34,28 +34,29 @@ impl fmt::Display for Fault {
         match self {
             Fault::Disk { file, error } => write!(
                 f,
-                "writing {file} failed: {error}. It is uncertain what reached the disk, so this member stops. \
-                 Check the disk, then start this member again"
+                "writing {file} failed: {error}. This member stops, because it cannot know which data has reached the \
+                 disk. Check the disk, then start this member again"
             ),
             Fault::Superseded { peer } => write!(
                 f,
-                "{peer} has seen a newer process of this member, so this one stops. Unless a copy of the member runs \
-                 elsewhere, start it again"
+                "{peer} has seen a newer process of this member, so this process stops. Check whether a copy of the \
+                 member runs on another machine. If none does, start it again"
             ),
             Fault::State { index } => write!(
                 f,
                 "the data of this member differs from that of other members after index {index}, and no majority \
-                 agrees with it. It stops before clients read wrong data. Check the memory of its machine, keep its \
-                 data directory, and report this as a fault of Ios"
+                 agrees with this member. It stops so that clients do not read wrong data. Keep its data \
+                 directory, test the memory of its machine, and report this as a bug in Ios"
             ),
             Fault::Memory => f.write_str(
-                "data in the memory of this member does not match its checksum. It stops before the damage reaches a \
-                 snapshot or a backup. Check the memory of its machine, then start it again with the same directory",
+                "data in the memory of this member does not match its checksum. The member stops so that the \
+                 corruption does not reach a snapshot or a backup. Test the memory of its machine, then start it \
+                 again with the same data directory",
             ),
             Fault::TooSmall => f.write_str(
                 "this member is too small for the data and the history of its cluster, so it stops before it runs out \
-                 of memory or disk space. Raise `memory` or the limit of its container, or `disk` or the size of its \
-                 volume, then start it again",
+                 of memory or disk space. Give its container more memory or its volume more space. If you have set \
+                 `memory` or `disk` (IOS_NODE_MEMORY, IOS_NODE_DISK), raise that setting. Then start it again",
             ),
             Fault::Outdated { version } => write!(
                 f,
@@ -64,7 +65,7 @@ impl fmt::Display for Fault {
             ),
             Fault::Removed { epoch } => write!(
                 f,
-                "this member was removed from its cluster, which goes on without it in epoch {epoch}. Its data \
+                "this member was removed from its cluster, which continues without it in epoch {epoch}. Its data \
                  directory may be deleted"
             ),
         }

@@ -30,9 +30,9 @@ pub enum JournalError {
     /// The log has a used segment that the identity file does not list, or an acceptance from a later epoch. So the
     /// identity file has lost a write.
     #[error(
-        "the identity file is older than the log, so votes of this member are lost, and starting without them \
-         could lose data. If the file was replaced, put the newer one back. Otherwise check the disk; only \
-         `ios recover` can read its data"
+        "the identity file is older than the log, so votes of this member are lost, and starting without them could \
+         lose data. If the file was replaced, put the newer file back. Otherwise check the disk; only `ios \
+         recover` can read its data"
     )]
     IdentityOutdated,
     /// The directory belongs to another node.
@@ -59,8 +59,8 @@ pub enum JournalError {
 
     /// `ios recover seal` has sealed the data directory, so its member never votes again.
     #[error(
-        "the data directory is sealed for a recovery, so this member never votes again. Repeat the takeover if it \
-         was interrupted, or go on with `ios recover build`"
+        "the data directory is sealed for a disaster recovery, so this member can never vote again. If a takeover was \
+         interrupted, repeat it. Otherwise continue with `ios recover build`"
     )]
     Sealed,
     /// A segment was written in another data directory.

@@ -17,7 +17,7 @@ pub enum Joiner {
 /// Why a joiner waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum JoinBlocker {
-    #[error("no member of a running cluster answers")]
+    #[error("no member of a running cluster responds")]
     NoCluster,
     #[error("{0} still runs, with another data directory")]
     StillRuns(NodeId),

@@ -38,24 +38,24 @@ pub struct Survivor<S> {
 /// Why nothing was taken over.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TakeoverRejection {
-    #[error("this member is the only one of its cluster already")]
+    #[error("this member is already the only member of its cluster")]
     Alone,
     #[error("this member is in quarantine: {0}")]
     Quarantined(Quarantine),
-    #[error("{0} has a leader, so a quorum runs")]
+    #[error("{0} has a leader, so a quorum is running")]
     HasLeader(NodeId),
     #[error("{0} can vote and form a quorum")]
     HasQuorum(NodeSet),
     #[error(
-        "{quorum} can vote and will form a quorum, but {starting} is still starting. Wait for it. If it never \
-         finishes starting, stop it first"
+        "{quorum} can vote and will form a quorum, but {starting} is still starting. Wait until the start is \
+         complete. If it never completes, stop that member before you try again"
     )]
     Starting { quorum: NodeSet, starting: NodeSet },
     #[error("{0} says that the cluster has been taken over already")]
     TakenOver(NodeId),
     #[error("{0} is taking over at the same time")]
     Concurrent(NodeId),
-    #[error("the address of {0} is unknown, and it may still run")]
+    #[error("the address of {0} is unknown, so it cannot be checked whether that member is still running")]
     NoAddress(NodeId),
     /// These members must be declared dead.
     #[error("acknowledged writes may be lost")]

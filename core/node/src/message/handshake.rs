@@ -235,11 +235,11 @@ pub enum Quarantine {
     OldCopy,
     #[error("its log has forked from that of other members, and may hold the only copy of acknowledged writes")]
     Forked,
-    #[error("it began empty, but {0} belongs to an older cluster that has a member at this address")]
+    #[error("it began empty, but {0} belongs to an older cluster that already has a member at this address")]
     ClusterConflict(Box<Handshake>),
     /// The other member's cluster has taken this cluster over, has taken over the same cluster as this one, or has
     /// abandoned this one.
-    #[error("{0} has taken its cluster over, or competes with it after a takeover")]
+    #[error("{0} has taken its cluster over, or belongs to a competing cluster that a takeover has created")]
     TakenOver(Box<Handshake>),
 }
 

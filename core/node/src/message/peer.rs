@@ -641,21 +641,22 @@ pub enum LinkRejection {
 impl fmt::Display for LinkRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            LinkRejection::Version => "its version has no protocol in common with the others",
+            LinkRejection::Version => "its version of Ios is incompatible with the versions of the other members",
             LinkRejection::Genesis => {
                 "its members or its cluster-wide settings differ from those of the others, or they were not all \
                  restored from the same backup"
             }
             LinkRejection::Outdated(_) => "its program is older than the version of the cluster's service",
             LinkRejection::Cluster => "it belongs to another cluster",
-            LinkRejection::NotAMember => "no member has its id",
+            LinkRejection::NotAMember => "the cluster has no member with its id",
             LinkRejection::Disk => {
-                "it was in this cluster before, with other data; an empty or replaced data directory cannot vote again"
+                "it was in this cluster before with another data directory, and an empty or replaced data directory \
+                 cannot vote"
             }
             LinkRejection::Incarnation => "its data directory is an old copy, or a clone of it has taken its place",
             LinkRejection::Clone => "it is already running, on another copy of its data directory",
             LinkRejection::OldCopy => {
-                "its data directory is an old copy, and a newer one has been in use since; it has forgotten votes and \
+                "its data directory is an old copy, and a newer copy has been used since; it has forgotten votes and \
                  cannot rejoin"
             }
             LinkRejection::Taken(_) => "another data directory belongs to the member with this id, and is in use",

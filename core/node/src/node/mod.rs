@@ -108,8 +108,8 @@ pub enum OpenError {
     ReplayDiffers(Index),
     /// The journal has a gap so large that no correct node could have left it.
     #[error(
-        "the log holds nothing between index {last} and a record about index {index}: files were mixed, or far \
-         too much of the log is gone. {KEEP_DIRECTORY_HINT}",
+        "the log has a gap between index {last} and index {index}: files of different directories were mixed, or a \
+         large part of the log is gone. {KEEP_DIRECTORY_HINT}",
         last = .0.0,
         index = .0.1
     )]
@@ -122,16 +122,16 @@ pub enum OpenError {
     Configuration,
     /// The cluster's feature level (the version of its log format) is higher than the node's options permit.
     #[error(
-        "this data directory permanently has level {0}, because a later version has upgraded or restored its \
-         cluster; run a version of Ios that supports this level"
+        "this data directory has feature level {0}, because a later version of Ios has upgraded or restored its \
+         cluster, and that cannot be undone. Run a version of Ios that supports this level"
     )]
     FeatureLevel(u32),
-    #[error("the data of this member does not fit into the memory of its machine or container. Raise that limit")]
+    #[error("the data of this member does not fit into the memory of its machine or container. Give it more memory")]
     TooSmall,
 }
 
 /// A hint for the operator when a data directory has content that no correct node writes.
-const KEEP_DIRECTORY_HINT: &str = "Keep this data directory, and report this as a fault of Ios";
+const KEEP_DIRECTORY_HINT: &str = "Keep this data directory, and report this as a bug in Ios";
 
 /// Up to this many commands are executed immediately, even if urgent output is waiting, because that takes less time
 /// than another iteration of the driver's loop. A batch without commands counts as one command.

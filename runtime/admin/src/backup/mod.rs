@@ -34,7 +34,7 @@ pub enum SnapshotSourceError {
     Config(#[from] ConfigError),
     #[error("no backup was taken: {0}")]
     Denied(MemberError),
-    #[error("no backup was taken: no member that answers has reached revision {0}")]
+    #[error("no backup was taken: none of the members that respond has reached revision {0}")]
     NoSource(Revision),
     #[error("no backup was taken: {0}")]
     CopiesFailed(MemberErrors),

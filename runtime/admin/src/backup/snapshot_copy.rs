@@ -61,8 +61,8 @@ impl SnapshotCopy {
                 ClientResponse::Snapshot { .. } => {}
                 other => return Err(io::Error::other(MemberError::from_response(other))),
             }
-            let timeout_message =
-                "its snapshot makes no progress; the member may be sending an older snapshot to a peer";
+            let timeout_message = "the transfer of its snapshot has stalled, perhaps \
+                because the member is sending an older snapshot to a peer";
             wait_to_retry(&mut connection, timeout_message)?;
         }
     }

@@ -44,12 +44,13 @@ pub(super) fn harmless_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
 fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
     let address = subject.report.host.loopback_peer_address.as_ref()?;
     let description = LISTENS_ON_LOOPBACK.describe(subject.report)?;
-    let first_step = format!(
-        "correct the entry for its host name in /etc/hosts on its machine, or set listen_peer = \"0.0.0.0:{}\" and \
-         listen_client likewise in {}",
-        address.rsplit_once(':')?.1,
-        subject.config_file()
-    );
+    let port = address.rsplit_once(':')?.1;
+    let change = if subject.has_etcd_flags() {
+        "use the host 0.0.0.0 in --listen-peer-urls and --listen-client-urls".to_owned()
+    } else {
+        format!("set listen_peer = \"0.0.0.0:{port}\" and listen_client likewise in {}", subject.config_file())
+    };
+    let first_step = format!("correct the entry for its host name in /etc/hosts on its machine, or {change}");
     Some((description, restart(subject.member).preceded_by(&first_step)))
 }
 
@@ -62,11 +63,11 @@ pub(super) fn wrong_port(member: &PolledMember, members: &[PolledMember]) -> Opt
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
     let next_step = if member.node.is_some() {
         let mut next_step = start(member, members)
-            .preceded_by("if its `client` address is right, stop the process that uses that port");
+            .preceded_by("if the member's client address is correct, stop the other process that uses this port");
         next_step.commands.insert(0, find_listener_command(port));
         next_step
     } else {
-        "specify the `client` address of a member with --endpoints".into()
+        "specify the client address of a member with --endpoints".into()
     };
     Some((format!("this is {error}"), next_step))
 }
@@ -74,10 +75,12 @@ pub(super) fn wrong_port(member: &PolledMember, members: &[PolledMember]) -> Opt
 /// The hint for a member that its peers can reach, although this machine cannot connect to its client port.
 pub(super) fn unreachable_hint(member: &PolledMember) -> Hint {
     let host = member.endpoint.rsplit_once(':').map_or("", |(host, _)| host);
-    let mut text = format!("check that it listens on {} (`ss -ltn` there), and check the firewalls", member.endpoint);
+    let mut text =
+        format!("check that it listens on {} (run `ss -ltn` on its machine), and check the firewalls", member.endpoint);
     if member.endpoint.parse::<std::net::SocketAddr>().is_err() {
         text += &format!(
-            "; `getent hosts {}` must print the same address here and there, and no loopback address such as 127.0.1.1",
+            ". Run `getent hosts {}` on this machine and on the member's machine: both must print the same address, \
+             which must not be a loopback address such as 127.0.1.1",
             quoted(host)
         );
     }
@@ -118,6 +121,9 @@ fn diagnose_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let differences = differences(subject);
     let list = |address: fn(&AddressDifference<'_>) -> String| {
         let entries = differences.iter().map(|difference| {
+            if subject.has_etcd_flags() {
+                return format!("the {} address {} for {}", difference.key, address(difference), difference.node);
+            }
             format!("{} = \"{}\" for member {}", difference.key, address(difference), difference.node.0)
         });
         entries.collect::<Vec<_>>().join(", ")
@@ -130,10 +136,12 @@ fn diagnose_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         "its addresses differ from those in the configurations of other members: {}",
         list(|difference| difference.own_address.to_owned())
     );
-    if subject.member.start.as_ref().is_some_and(|start| start.has_etcd_flags()) {
+    if subject.has_etcd_flags() {
         return Some((
             description,
-            "flags count only at the first start: set the right address with `etcdctl member update`".into(),
+            "set the correct address with `etcdctl member update`, because the address flags apply only at the first \
+             start"
+                .into(),
         ));
     }
     let first_step = format!("write {} into {file}", list(|difference| difference.common_address.to_owned()));

@@ -2,11 +2,11 @@
 
 use super::{LastResort, statuses};
 use crate::{
-    members::{PolledMember, StartInfo, is_embedded},
+    members::{PolledMember, StartInfo, is_embedded, uses_etcd_flags},
     package,
     serve_command::{ProcessManager, stateful_set_pod},
 };
-use iosdb_config::shell_commands::{move_aside_command, program, quoted};
+use iosdb_config::shell_commands::{move_aside_command, quoted};
 use iosdb_core::{
     View,
     message::{Quarantine, ReportedRole},
@@ -47,7 +47,7 @@ impl Hint {
 
     /// Prepends the step `first` to the text of this hint.
     pub fn preceded_by(mut self, first: &str) -> Self {
-        self.text = format!("{first}, then {}", self.text);
+        self.text = format!("{first}. Then {}", self.text);
         self
     }
 }
@@ -56,22 +56,32 @@ impl Hint {
 pub fn start(member: &PolledMember, members: &[PolledMember]) -> Hint {
     match (&member.start, member.node) {
         (Some(start), _) => match (start.manager(), stateful_set_pod(&start.startup_options.client)) {
-            (ProcessManager::Container, _) => "start its container; if that stops again, its log says why".into(),
+            (ProcessManager::Container, _) => "start its container. If the container exits again, read its log for \
+                the reason"
+                .into(),
             (ProcessManager::StatefulSet, Some((kubectl, pod))) => {
                 let commands = [format!("{kubectl} describe pod {pod}"), format!("{kubectl} logs {pod} --tail 20")];
-                Hint::at(member, "Kubernetes starts it again; if this lasts, see why", commands)
+                Hint::at(
+                    member,
+                    "Kubernetes restarts the pod automatically. If the member stays down, look for the \
+                    reason with these commands",
+                    commands,
+                )
             }
             _ => Hint::at(member, "start it again", [start.command()]),
         },
         (None, Some(_)) if is_embedded(members) => "start its program again, with `restart`".into(),
+        (None, Some(_)) if uses_etcd_flags(member, members) => {
+            "start the member on its machine, with the same flags as before".into()
+        }
         (None, Some(node)) => format!(
-            "start it on its machine as before: by its service or container, or as in `ios serve --id {} --config \
-             FILE --data DIRECTORY`",
+            "start it on its machine in the same way as before: through its service or container, or with a command \
+             like `ios serve --id {} --config FILE --data DIRECTORY`",
             node.0
         )
         .into(),
         (None, None) => {
-            "start the member at this address, or correct the address (no reachable member knows the address)".into()
+            "start the member at this address, or correct the address (no reachable member knows this address)".into()
         }
     }
 }
@@ -82,7 +92,7 @@ pub fn restart(member: &PolledMember) -> Hint {
     let command = match start.manager() {
         ProcessManager::Container => return "restart its container".into(),
         ProcessManager::Systemd | ProcessManager::StatefulSet => start.command(),
-        ProcessManager::Shell => format!("{} && {}", start.startup_options.stop, start.command()),
+        ProcessManager::Shell | ProcessManager::Dev => format!("{} && {}", start.startup_options.stop, start.command()),
     };
     Hint::at(member, "restart it", [command])
 }
@@ -105,8 +115,7 @@ pub fn ios_command(member: &PolledMember, text: &str, arguments: &str) -> Hint {
 
 /// The command that runs `ios recover` on the data directory of a member.
 pub fn recover(start: &StartInfo, step: &str) -> String {
-    let program = if start.is_local { quoted(&program()) } else { "ios".to_owned() };
-    format!("{program} recover {step} {}", quoted(&start.startup_options.data))
+    format!("{} recover {step} {}", start.program(), quoted(&start.startup_options.data))
 }
 
 /// Whether at least one member responds, and all that respond are still waiting for the first start of the others.
@@ -121,8 +130,8 @@ fn prepare(member: &PolledMember, members: &[PolledMember]) -> Hint {
     if is_embedded(members) {
         return "if it has never run, start its program like the others: with `bootstrap` or `restore=FILE`".into();
     }
-    let text = "if the others were restored from a backup, repeat that `ios restore` for this member; otherwise, if it \
-        has never run, format its directory";
+    let text = "if the other members were restored from a backup, run the same `ios restore` for this member; if they \
+        are new and this member has never run, format its directory";
     match &member.start {
         Some(start) if start.manager() == ProcessManager::StatefulSet => ios_command(member, text, "init"),
         Some(start) if start.manager() == ProcessManager::Systemd && start.startup_options.data == package::DATA => {
@@ -133,8 +142,12 @@ fn prepare(member: &PolledMember, members: &[PolledMember]) -> Hint {
 }
 
 /// The only recovery procedure for a disk that is lost while [`is_bootstrap_incomplete`] holds.
-pub const REBUILD_PROCEDURE: &str = "if a disk is lost and all remaining members keep the role `bootstrapping`, keep \
-    every directory and rebuild the cluster from them, see `ios recover --help`";
+pub const REBUILD_PROCEDURE: &str = "if a disk is lost and all remaining members stay in the role `bootstrapping`, \
+    keep every data directory, and rebuild the cluster from those directories as described in `ios recover --help`";
+
+/// The procedure for a member of `ios dev` that needs a new data directory.
+pub const NEW_DEV_CLUSTER: &str = "stop `ios dev`, and start a new cluster with an empty directory, because `ios dev` \
+    cannot replace the data of a single member";
 
 /// Whether the members have agreed on a cluster id, but no member that responds has completed the bootstrap. Only the
 /// original data directories can complete it, because the cluster id is derived from their ids.
@@ -150,12 +163,13 @@ fn id_argument(member: &PolledMember) -> String {
 /// Adds to `hint` what to do if the member has no data. If all members that respond are still waiting to bootstrap, the
 /// member has probably never run, and needs `ios init`. Otherwise its disk has to be replaced.
 pub fn or_without_data(mut hint: Hint, member: &PolledMember, members: &[PolledMember]) -> Hint {
-    if !is_new_cluster(members) || member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
+    // Neither a member with etcd's flags nor a member of `ios dev` needs `ios init`.
+    if !is_new_cluster(members) || uses_etcd_flags(member, members) || member.manager() == Some(ProcessManager::Dev) {
         return hint.with_last_resort(replace(member, members));
     }
     let Hint { text, commands, .. } = prepare(member, members);
     if hint.commands.is_empty() {
-        return Hint::with_commands(format!("{}; {text}", hint.text), commands);
+        return Hint::with_commands(format!("{}. Otherwise, {text}", hint.text), commands);
     }
     // The commands of `hint` address a more likely cause, so the additional ones only go into its text, in parentheses.
     // That text already names the machine.
@@ -168,16 +182,16 @@ pub fn or_without_data(mut hint: Hint, member: &PolledMember, members: &[PolledM
 /// is incomplete, there is no cluster to join, and only a recovery helps.
 fn replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
     let id = id_argument(member);
-    if member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
-        return "if its data is lost, run `etcdctl member remove` and `etcdctl member add` for it, and start it with an \
-            empty directory and --initial-cluster-state=existing"
+    if uses_etcd_flags(member, members) {
+        return "if its data is lost, replace the member. Run `etcdctl member remove` and `etcdctl member add` for it. \
+            Then start it with an empty directory and --initial-cluster-state=existing"
             .into();
     }
     if is_bootstrap_incomplete(members) {
         return REBUILD_PROCEDURE.into();
     }
     let join_options = format!("--join {} --replace", other_member_endpoint(member, members));
-    let text = "if its data is lost, let an empty directory take its place";
+    let text = "if its data is lost, let it rejoin with an empty directory";
     let Some(start) = &member.start else {
         if is_embedded(members) {
             return format!("{text}: start it with `join`").into();
@@ -188,14 +202,17 @@ fn replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
     // started by that manager, because no process outside the service may use its directory.
     match start.manager() {
         ProcessManager::Shell => LastResort::at(member, text, [format!("{} {join_options}", start.command())]),
+        ProcessManager::Dev => NEW_DEV_CLUSTER.into(),
         ProcessManager::Systemd => {
             let replace_command =
                 ios_command(member, "", &format!("member replace {id} --timeout 10m")).commands.concat();
-            let text = format!("{text} (that needs `replace = \"auto\"`, as in the package)");
+            let text = format!("{text} (this requires `replace = \"auto\"`, which the package sets)");
             LastResort::at(member, &text, [start.startup_options.start.clone(), replace_command])
         }
         ProcessManager::StatefulSet | ProcessManager::Container => {
-            "if its data is lost, start it with an empty volume: with `replace = \"auto\"`, it joins by itself".into()
+            "if its data is lost, start it with an empty volume. With `replace = \"auto\"`, the member then joins \
+             automatically"
+                .into()
         }
     }
 }

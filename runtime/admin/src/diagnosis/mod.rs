@@ -15,12 +15,13 @@ pub use last_resort::LastResort;
 pub use text::{format_duration, last_resorts_section};
 
 use crate::{
-    members::{PolledMember, ReportError, StartInfo, leader, leader_of, statuses},
+    dev,
+    members::{PolledMember, ReportError, StartInfo, leader, leader_of, statuses, uses_etcd_flags},
     serve_command::ProcessManager,
 };
 use Check::{CrossMember, Local};
 use hint::{Hint, is_bootstrap_incomplete, is_new_cluster, or_without_data, restart, start, stop_and_replace};
-use iosdb_config::shell_commands::{find_listener_command, quoted};
+use iosdb_config::shell_commands::{find_listener_command, quoted, with_runnable_commands};
 use iosdb_core::{
     Nanos, NodeId,
     message::{Rejection, Report, ReportedRole, Status, Storage},
@@ -58,7 +59,13 @@ impl Diagnostic {
     /// another command. So every test that provokes a diagnostic also checks its steps.
     pub(crate) fn new(name: &'static str, member: Option<usize>, description: String, hint: Hint) -> Self {
         debug_assert_eq!(last_resort::misplaced_step(&hint), None, "{name} must offer this step as a last resort");
-        let Hint { text: next_step, commands, last_resorts } = hint;
+        let Hint { text: mut next_step, mut commands, mut last_resorts } = hint;
+        let mut description = description;
+        let last_resort_texts =
+            last_resorts.iter_mut().flat_map(|step| step.commands.iter_mut().chain([&mut step.text]));
+        for text in commands.iter_mut().chain([&mut description, &mut next_step]).chain(last_resort_texts) {
+            *text = with_runnable_commands(text).into_owned();
+        }
         Self { name, member, is_current: true, description, next_step, commands, last_resorts }
     }
 
@@ -245,11 +252,32 @@ impl Subject<'_> {
     /// The member's configuration file, worded for use in a sentence.
     fn config_file(&self) -> String {
         match &self.member.start {
-            Some(start) if start.has_etcd_flags() => "its flags or IOS_ variables".to_owned(),
-            Some(start) if start.manager() == ProcessManager::StatefulSet => "the values of its chart".to_owned(),
+            _ if self.has_etcd_flags() => "its flags or environment variables".to_owned(),
+            Some(start) if start.manager() == ProcessManager::StatefulSet => "the values of its Helm chart".to_owned(),
             Some(start) if !start.startup_options.config.is_empty() => quoted(&start.startup_options.config),
             _ => "its configuration".to_owned(),
         }
+    }
+
+    fn has_etcd_flags(&self) -> bool {
+        uses_etcd_flags(self.member, self.members)
+    }
+
+    /// Names settings in the form in which the operator of this member can change them: as keys of the configuration
+    /// file, or as etcd's flags. A key of `[node]` for which etcd has no flag is set by an environment variable.
+    fn settings(&self, keys: &[&str]) -> String {
+        let name = |key: &&str| match *key {
+            _ if !self.has_etcd_flags() => format!("`{key}`"),
+            "election_timeout" => "--election-timeout".to_owned(),
+            "max_state_bytes" => "--quota-backend-bytes".to_owned(),
+            _ => format!("IOS_NODE_{}", key.to_uppercase()),
+        };
+        let names: Vec<String> = keys.iter().map(name).collect();
+        let list = match names.split_last() {
+            Some((last, others)) if !others.is_empty() => format!("{} or {last}", others.join(", ")),
+            _ => names.concat(),
+        };
+        format!("{list} in {}", self.config_file())
     }
 
     fn service(&self) -> Option<(&str, &str)> {
@@ -284,15 +312,16 @@ fn unresponsive(member: &PolledMember, error: &ReportError, members: &[PolledMem
         return problem;
     }
     if member.waits_without_data() {
-        return ("it runs, but its data directory is empty".to_owned(), lost_data_hint(member, members));
+        return ("it is running, but its data directory is empty".to_owned(), lost_data_hint(member, members));
     }
     if matches!(error, ReportError::Failed(MemberError::Refused(Rejection::NotReady))) {
-        let hint = "wait until the member has read its data; if this persists, its log says what it is waiting for";
+        let hint =
+            "wait until the member has read its data. If this takes too long, its log says what it is waiting for";
         return ("it is still starting".to_owned(), hint.into());
     }
     let is_reachable_by_peers = |node| statuses(members).any(|status| status.reachable.contains(node));
     if member.node.as_ref().is_some_and(is_reachable_by_peers) {
-        let description = format!("it runs, but does not answer from here ({error})");
+        let description = format!("it is running, but does not respond to this machine ({error})");
         if !member.is_connected {
             return (description, addresses::unreachable_hint(member));
         }
@@ -303,26 +332,31 @@ fn unresponsive(member: &PolledMember, error: &ReportError, members: &[PolledMem
             if let Some(rest) = command.strip_prefix("kill ") {
                 *command = format!("kill -9 {rest}");
             }
+            *command = dev::crash_instead_of_stop(command);
         }
         hint.text =
-            format!("its port accepts connections, so it hangs or is overloaded; if this persists, {}", hint.text);
+            format!("its port accepts connections, so it hangs or is overloaded. If this persists, {}", hint.text);
         return (description, hint);
     }
     if let Some(start_info) = member.start.as_ref().filter(|start| start.is_blank) {
-        let description =
-            format!("it does not run, and its data directory {} is missing or empty", start_info.startup_options.data);
-        let first_step = "if the directory was moved or its disk is not mounted, put it back and start the member";
+        let description = format!(
+            "it is not running, and its data directory {} is missing or empty",
+            start_info.startup_options.data
+        );
+        let first_step =
+            "if the directory was moved or its disk is not mounted, put the directory back and start the member";
         return (description, or_without_data(first_step.into(), member, members));
     }
 
     if !member.is_connected && member.start.as_ref().is_some_and(StartInfo::is_sealed) {
-        let hint = Hint::from("keep its directory: a recovery has begun there")
-            .with_last_resort("go on with the recovery: see `ios recover build --help`");
-        return ("it never starts again, because its disk is sealed".to_owned(), hint);
+        let hint = Hint::from("keep its data directory, because a disaster recovery has started with it")
+            .with_last_resort("continue the recovery as described in `ios recover build --help`");
+        return ("it can never start again, because its disk is sealed for a disaster recovery".to_owned(), hint);
     }
     let port = member.endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if let Some(port) = port.filter(|_| member.is_connected) {
-        let description = format!("a process listens at its address, but does not answer as a member ({error})");
+        let description =
+            format!("another process listens at its address, and does not respond like a member ({error})");
         let mut hint = start(member, members).preceded_by("find that process and stop it");
         hint.commands.insert(0, find_listener_command(port));
         return (description, hint);
@@ -330,8 +364,9 @@ fn unresponsive(member: &PolledMember, error: &ReportError, members: &[PolledMem
     let mut hint = start(member, members);
     if let Some((systemctl, unit)) = member.start.as_ref().and_then(StartInfo::service) {
         let journalctl = systemctl.replace("systemctl", "journalctl");
-        hint.text += &format!(" (if that does not help, `{journalctl} -u {unit} -n 20` says what to do)");
-        hint = hint.with_last_resort("if its machine is lost, set up another as before, with an empty directory");
+        hint.text += &format!(" (if the member does not start, `{journalctl} -u {unit} -n 20` shows the reason)");
+        hint = hint
+            .with_last_resort("if its machine is lost, set up a new machine in the same way, with an empty directory");
     } else if statuses(members).next().is_none() {
         // No member responds, so nothing more is known. The hint does not mention a lost disk, because a new disk would
         // have no cluster to join.
@@ -340,12 +375,14 @@ fn unresponsive(member: &PolledMember, error: &ReportError, members: &[PolledMem
         .any(|other| other.response.as_ref().is_ok_and(|report| report.host.loopback_peer_address.is_some()))
     {
         hint.text +=
-            " (if it is running, its own machine may also resolve its host name to a loopback address: see its log)";
-    } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
+            " (if it is already running, check its log: its machine may resolve its host name to a loopback address)";
+    } else if member.node.is_some()
+        && member.start.as_ref().is_none_or(|start| !start.is_local && start.manager() != ProcessManager::Dev)
+    {
         // The member's data directory cannot be inspected from here, so the hint also covers a lost disk.
         hint = or_without_data(hint, member, members);
     }
-    (format!("it does not answer ({error})"), hint)
+    (format!("it does not respond ({error})"), hint)
 }
 
 fn lost_data_hint(member: &PolledMember, members: &[PolledMember]) -> Hint {
@@ -354,10 +391,13 @@ fn lost_data_hint(member: &PolledMember, members: &[PolledMember]) -> Hint {
         return or_without_data(mount.into(), member, members);
     }
     let joining = match leader(members) {
-        Some(_) => "within seconds, or its log says why not: with authentication, it needs a user",
+        Some(_) => {
+            "within seconds. If it does not join, its log gives the reason: for example, it needs a user if \
+            authentication is enabled"
+        }
         None => "once the other members have a leader",
     };
-    format!("{mount}; otherwise it joins by itself {joining}").into()
+    format!("{mount}. Otherwise the member joins by itself {joining}").into()
 }
 
 fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
@@ -378,7 +418,10 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
             if expected.start == own_start.startup_options.start || own_start.startup_options.stop.is_empty() =>
         {
             let file = subject.config_file();
-            let text = format!("make {file} equal to that of {}, and put its own directory back", other.status.node);
+            let text = format!(
+                "make {file} match the configuration of {}, and put the member's original data directory back",
+                other.status.node
+            );
             problem(description, Hint::from(text).with_last_resort(stop_and_replace(subject.member, subject.members)))
         }
         (Some(expected_options), Some(own_start)) => {
@@ -399,11 +442,13 @@ fn id_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         known_addresses.filter(|(_, address)| **address == subject.member.endpoint).map(|(node, _)| node);
     let expected = expected.find(|node| **node != subject.status.node)?;
     let description =
-        format!("{} is the address of {expected}, but {} answers", subject.member.endpoint, subject.status.node);
-    problem(
-        description,
-        "give all members the same `ios.toml`, start each with its own --id, and list each endpoint once",
-    )
+        format!("{} is the address of {expected}, but {} responds there", subject.member.endpoint, subject.status.node);
+    let (shared, own) = if subject.has_etcd_flags() { ("--initial-cluster", "--name") } else { ("`ios.toml`", "--id") };
+    let next_step = format!(
+        "check that all members have the same {shared}, that each member has its own {own}, and that no endpoint is \
+         listed twice"
+    );
+    problem(description, next_step)
 }
 
 fn state_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
@@ -414,7 +459,7 @@ fn state_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     // Otherwise the diagnostic goes to the members that differ.
     let diverged = differing.first().filter(|_| agreeing.len() < differing.len())?;
     let description = format!("its data differs from that of {} at index {applied}", diverged.node);
-    problem(description, "keep copies of both data directories: each may hold writes that the other lacks")
+    problem(description, "keep copies of both data directories, because each may contain writes that the other lacks")
 }
 
 /// Detects a member that has not learned of the new leader yet: the deposed leader, or one of its followers.
@@ -427,7 +472,7 @@ fn stale_view(subject: &Subject<'_>) -> Option<Diagnosis> {
         "it has missed an election: it is in view {}, while {} leads view {}",
         subject.status.view, leader.node, leader.view
     );
-    problem(description, format!("check the network between it and {}", leader.node))
+    problem(description, format!("check the network between this member and {}", leader.node))
 }
 
 fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
@@ -435,8 +480,8 @@ fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
     let highest_commit = subject.other_reports().map(|other| other.status.commit_index.0).max().unwrap_or(0);
     let lag = highest_commit.saturating_sub(subject.status.applied.0);
     let description = (lag > conditions::LAG_MAX).then(|| format!("it is {lag} entries behind"));
-    let next_step =
-        "wait for it to catch up; if its lag in `ios status` does not fall, the member's disk or network is too slow";
+    let next_step = "wait for the member to catch up. If its lag in `ios status` does not decrease, its disk or \
+        network is too slow";
     problem(description.or_else(|| conditions::BEHIND.describe(subject.report))?, next_step)
 }
 
@@ -454,9 +499,9 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
     missing.retain(|node| !subject.members.iter().any(|other| other.node == Some(*node) && has_own_diagnostic(other)));
     missing.retain(|node| !addresses::explains_missing_link(subject, *node));
     (!missing.is_empty()).then(|| {
-        let next_step = "start them if they are stopped; if they run, check the network and firewalls between the peer \
-            ports";
-        (format!("it has no link to {}", names(&missing)), next_step.into())
+        let next_step = "if those members are stopped, start them. If they are running, check the network and the \
+            firewalls between the peer ports";
+        (format!("it has no connection to {}", names(&missing)), next_step.into())
     })
 }
 
@@ -468,8 +513,8 @@ fn version_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         format!("it runs {}, {} runs {}", subject.report.host.version, other.status.node, other.host.version);
     problem(
         description,
-        "finish the upgrade: install the same version on all machines, and restart one member after the other; the \
-         last step is `ios cluster upgrade`",
+        "finish the upgrade: install the same version on all machines. Restart the members one at a time. Then run \
+         `ios cluster upgrade`",
     )
 }
 
@@ -483,7 +528,7 @@ fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
     let skew = Nanos(offset.unsigned_abs());
     let description =
         || format!("its clock is {} {}", format_duration(skew), if offset > 0 { "ahead" } else { "behind" });
-    let next_step = "set up NTP on its machine: a wrong clock makes logs hard to compare, and a restored cluster \
+    let next_step = "set up NTP on its machine. A wrong clock makes logs hard to compare, and a restored cluster \
         derives its first revision from the clock";
     (skew.0 > CLOCK_SKEW_MAX.0 + subject.member.latency.0).then(|| (description(), next_step.into()))
 }

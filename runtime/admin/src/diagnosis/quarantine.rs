@@ -2,7 +2,7 @@
 
 use super::{
     LastResort, Subject,
-    hint::{Hint, REBUILD_PROCEDURE, recover, stop_and_replace},
+    hint::{Hint, NEW_DEV_CLUSTER, REBUILD_PROCEDURE, recover, stop_and_replace},
 };
 use crate::{
     members::{PolledMember, StartInfo, leader},
@@ -15,7 +15,7 @@ use iosdb_core::{
     message::{Handshake, LinkRejection, Quarantine, Relation, Report},
 };
 
-const SAVE_WRITES_HINT: &str = "`ios recover --help` says how to save the writes of the side that is given up";
+const SAVE_WRITES_HINT: &str = "`ios recover --help` explains how to save the writes of the members that you abandon";
 
 pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
     let member = subject.member;
@@ -26,18 +26,19 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
     };
     match subject.report.quarantine.as_ref().expect("the condition holds") {
         Quarantine::OldCopy => {
-            let text = "this disk never votes again. If the original runs, stop this copy. If the original directory \
-                exists, start the member from it";
+            let text = "this copy of the data directory can never vote again. If the original member is running, stop \
+                this copy. If the original data directory still exists, start the member with that directory";
             Hint::from(text).with_last_resort(stop_and_replace(member, subject.members))
         }
-        Quarantine::Forked => Hint::from(format!("keep its files: {SAVE_WRITES_HINT}"))
+        Quarantine::Forked => Hint::from(format!("keep its data directory: {SAVE_WRITES_HINT}"))
             .with_last_resort(stop_and_replace(member, subject.members)),
         Quarantine::ClusterConflict(other) => {
-            let mut text = "check whether its disk is mounted".to_owned();
+            let mut text = "check whether the disk with the member's original data is mounted".to_owned();
             if other.leader.is_none() {
-                text += ". If the older cluster has lost its quorum, first follow `ios doctor` there";
+                text += ". If the older cluster has lost its quorum, first run `ios doctor` against that cluster, and \
+                    follow its steps";
             }
-            if subject.status.cluster.is_none() && member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
+            if subject.status.cluster.is_none() && subject.has_etcd_flags() {
                 text += ". If you are replacing the older cluster on purpose, restart all new members with the same \
                     new --initial-cluster-token";
             }
@@ -54,31 +55,33 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
         Quarantine::TakenOver(other) if other.ancestry.ancestors.is_empty() => {
             let text = format!(
                 "an operator has abandoned this takeover, and the original cluster has continued. Send the clients to \
-                 {other}. The files of this member end at revision {revision}: {SAVE_WRITES_HINT}"
+                 {other}. This member has data up to revision {revision}: {SAVE_WRITES_HINT}"
             );
             Hint::from(text).with_last_resort(join(subject, other).prefixed_with("to return to the original cluster,"))
         }
         Quarantine::TakenOver(other) if !other.ancestry.descends_from(subject.status.cluster) => {
             let text = format!(
-                "two clusters have come from one, and only one may serve. The files of this member end at revision \
-                 {revision}. Run `ios doctor` at {other} too, and choose the cluster to keep: {SAVE_WRITES_HINT}"
+                "the original cluster has split into two clusters, and only one of them may serve clients. This \
+                 member has data up to revision {revision}. Run `ios doctor` at {other} too, and choose the \
+                 cluster to keep: {SAVE_WRITES_HINT}"
             );
             Hint::from(text)
                 .with_last_resort(join(subject, other).prefixed_with("to keep the other cluster,"))
                 .with_last_resort(resume(
-                    "to keep this cluster, and to abandon the other one with its writes, stop that cluster, and resume \
-                     this member",
+                    "to keep this cluster and abandon the writes of the other cluster, stop the other cluster and \
+                     resume this member",
                 ))
         }
         Quarantine::TakenOver(other) => {
             let text = format!(
-                "send its clients to the new cluster. The files of this member end at revision {revision}, and may \
-                 have writes that the new cluster lacks: {SAVE_WRITES_HINT}"
+                "send its clients to the new cluster. This member has data up to revision {revision}, which may \
+                 include writes that the new cluster lacks: {SAVE_WRITES_HINT}"
             );
             Hint::from(text)
                 .with_last_resort(join(subject, other).prefixed_with("to continue with the new cluster,"))
                 .with_last_resort(resume(
-                    "only to abandon the new cluster with its writes, stop that cluster, and resume this member",
+                    "only if you want to abandon the new cluster and its writes, stop the new cluster and resume this \
+                     member",
                 ))
         }
     }
@@ -108,6 +111,7 @@ fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
     );
     let restart = match start.manager() {
         ProcessManager::Shell => format!("{} --join {endpoint}", start.command()),
+        ProcessManager::Dev => return NEW_DEV_CLUSTER.into(),
         ProcessManager::Systemd => start.command(),
         ProcessManager::StatefulSet | ProcessManager::Container => {
             return format!("run `{reserve}`, and start it with an empty volume").into();
@@ -153,25 +157,32 @@ fn join_with_flags(
         _ => format!(" run `{}`,", move_aside_command(&start.startup_options.data)),
     };
     let text = format!(
-        "check with `etcdctl member list` that the endpoint and the id below are still right, and announce it with the \
-         following commands. Then stop this member,{move_step} and start it with the --initial-cluster that was \
-         printed and --initial-cluster-state=existing"
+        "check with `etcdctl member list` that the endpoint and the member id below are still correct. Register the \
+         member with the commands below. Then stop this member,{move_step} and start it with \
+         --initial-cluster-state=existing and the --initial-cluster that `etcdctl` has printed"
     );
     LastResort { text, commands: remove.into_iter().chain([add]).collect() }
 }
 
 pub(super) fn forked(subject: &Subject<'_>) -> Hint {
     if leader(subject.members).is_some() {
-        let first_step =
-            format!("stop all members with this finding, because a new disk could copy their log ({SAVE_WRITES_HINT})");
+        let first_step = format!(
+            "stop all members that have this problem, because a new member could copy their forked log \
+                ({SAVE_WRITES_HINT})"
+        );
         return Hint::from(first_step).with_last_resort(stop_and_replace(subject.member, subject.members));
     }
-    Hint::from(format!("a member has run on an old copy of its disk. Keep all directories; {SAVE_WRITES_HINT}"))
-        .with_last_resort("choose one side of the fork, and take over on one of its members")
+    Hint::from(format!(
+        "keep all data directories: a member has run on an old copy of its disk, so the members have \
+        different writes. {SAVE_WRITES_HINT}"
+    ))
+    .with_last_resort(
+        "choose the group of members whose writes you want to keep, and take over on one member of that group",
+    )
 }
 
 pub(super) fn link_rejected(subject: &Subject<'_>) -> Hint {
-    let has_flags = subject.member.start.as_ref().is_some_and(StartInfo::has_etcd_flags);
+    let has_flags = subject.has_etcd_flags();
     let (settings, join) =
         if has_flags { ("--initial-cluster", "--initial-cluster-state=existing") } else { ("configuration", "--join") };
     match subject.report.rejection.expect("the condition holds").1 {
@@ -179,27 +190,31 @@ pub(super) fn link_rejected(subject: &Subject<'_>) -> Hint {
         LinkRejection::Outdated(version) => format!("run a program that has version {version} of the service").into(),
         LinkRejection::Genesis | LinkRejection::NotAMember => {
             let compare = format!(
-                "all members of a new cluster need the same {settings} and the same backup: find the one that \
+                "all members of a new cluster need the same {settings} and the same backup. Find the member that \
                  differs, and stop it"
             );
             Hint::from(compare).with_last_resort(format!(
-                "if the member that differs holds no data that you need, empty its directory, and start it again. To \
-                 add it to a running cluster, start it empty and with {join}"
+                "if the member that differs holds no data that you need, empty its directory and start it again. To \
+                 add it to a running cluster, also pass {join}"
             ))
         }
         LinkRejection::Taken(_) | LinkRejection::Clone => {
-            "two processes have this id: stop the one that is not meant to run".into()
+            "two processes use this member id. Stop the process that should not be running".into()
         }
         LinkRejection::Cluster | LinkRejection::Disk | LinkRejection::Incarnation | LinkRejection::OldCopy => {
+            let hint = Hint::from("start the member with the data directory that it used last");
+            if subject.member.manager() == Some(ProcessManager::Dev) {
+                return hint.with_last_resort(NEW_DEV_CLUSTER);
+            }
             let replace = match has_flags {
                 true => format!("{join}, after `etcdctl member remove` and `etcdctl member add`"),
                 false => "`--join HOST:PORT --replace`, or with `replace = \"auto\"`".to_owned(),
             };
-            Hint::from("start it with the data directory that it used last")
-                .with_last_resort(format!(
-                    "if its data is lost, stop it, move its directory `member` away, and start it with {replace}"
-                ))
-                .with_last_resort(REBUILD_PROCEDURE)
+            hint.with_last_resort(format!(
+                "if its data is lost, stop the member, move the subdirectory `member` out of its data directory, \
+                     and start it with {replace}"
+            ))
+            .with_last_resort(REBUILD_PROCEDURE)
         }
     }
 }
@@ -213,17 +228,18 @@ pub(super) fn foreign_member(subject: &Subject<'_>) -> Hint {
     let has_other_token = subject.report.foreign_members.iter().any(|(relation, _)| *relation == Relation::OtherToken);
     let text = match is_related {
         true => {
-            "keep clients away from it, and stop it: its writes never reach this cluster. Its log says how to \
-             bring it back as a new member"
+            "keep clients away from that member, and stop it, because its writes never reach this cluster. Its log \
+             explains how to add it to this cluster as a new member"
         }
         false if subject.status.cluster.is_none() && !has_other_token => {
-            "that cluster has a member of another name at this address. If this member should belong to it, remove \
-             that member there, add this one, and let it join. Otherwise nothing needs to be done here"
+            "the other cluster has a member with another name at this address. If this member should belong to that \
+             cluster, remove the old member there, add this member, and let it join. Otherwise you can ignore this \
+             warning"
         }
         false if subject.status.cluster.is_none() => {
-            "all members of a new cluster need the same token; correct it, and restart"
+            "all members of a new cluster need the same cluster token. Correct the token, and restart the member"
         }
-        false => "stop it, or correct its addresses or its token. It has no effect on this cluster",
+        false => "stop that member, or correct its addresses or its cluster token. It has no effect on this cluster",
     };
     text.into()
 }

@@ -122,6 +122,7 @@ fn all_start_infos() -> Vec<Option<StartInfo>> {
     let pod = startup_options("kubectl -n db delete pod ios-1", "", package::CONFIG);
     let member_startup_options = [
         shell.clone(),
+        dev::with_dev_commands(shell.clone(), NodeId(1), "/t/socket".as_ref()).unwrap(),
         startup_options(package::RESTART, package::STOP, package::CONFIG),
         startup_options("etcd --name a", "kill 101", StartupOptions::ETCD_FLAGS),
         startup_options("", "", StartupOptions::ETCD_FLAGS),
@@ -179,16 +180,55 @@ const CLUSTER_STATES: [fn(&mut Status); 4] = [
     |status| *status = Status { role: ReportedRole::Bootstrapping, leader: None, cluster: None, ..status.clone() },
 ];
 
-/// Runs every check in `ROOT_CAUSE_CHECKS` and `INDEPENDENT_CHECKS`, so a new check is covered without a change here.
 #[test]
 fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
     let mut last_resort_count = 0;
-    let mut check_hint = |name: &str, hint: Hint| {
+    for_each_hint(all_start_infos(), |name, hint| {
         assert_eq!(last_resort::misplaced_step(&hint), None, "{name}");
         assert!(!hint.text.is_empty(), "{name} has no safe step");
         last_resort_count += hint.last_resorts.len();
-    };
-    for start in all_start_infos() {
+    });
+    assert!(last_resort_count > 0);
+}
+
+/// Checks that no hint contains any of the `forbidden` texts, for all members that are started in the selected way.
+fn assert_no_hint_contains(is_selected: fn(&StartInfo) -> bool, forbidden: &[&str]) {
+    let starts = Vec::from_iter(all_start_infos().into_iter().flatten().filter(is_selected).map(Some));
+    assert!(!starts.is_empty());
+    for_each_hint(starts, |name, hint| {
+        let text = format!("{hint:?}");
+        assert!(!forbidden.iter().any(|part| text.contains(part)), "{name}: {text}");
+    });
+}
+
+#[test]
+fn no_hint_for_a_member_of_ios_dev_starts_it_by_hand() {
+    assert_no_hint_contains(|start| start.manager() == ProcessManager::Dev, &["ios serve", "kill ", "--replace"]);
+}
+
+#[test]
+fn no_hint_for_a_member_with_the_flags_of_etcd_names_a_setting_of_the_file() {
+    let keys = ["`memory`", "`length`", "`peer`", "clients_m", "max_state_bytes", "election_timeout", "listen_peer"];
+    let others = ["ios serve", "ios.toml", "[tls]", "[unsafe]", "replace = ", "--join", "--id "];
+    assert_no_hint_contains(StartInfo::has_etcd_flags, &[keys, others].concat());
+}
+
+#[test]
+fn commands_for_another_machine_use_the_name_under_which_its_member_was_started() {
+    for (start, expected) in [
+        ("env -C /d ETCD_NAME=a /usr/bin/etcd --data-dir d", "/usr/bin/etcd"),
+        ("env -C /d ios etcd --data-dir /var/lib/etcd", "ios"),
+    ] {
+        let config = StartupOptions::ETCD_FLAGS.into();
+        let startup_options = StartupOptions { start: start.into(), config, ..StartupOptions::default() };
+        assert_eq!(StartInfo { startup_options, is_local: false, is_blank: false }.program(), expected);
+    }
+}
+
+/// Passes the name and the hint of every diagnostic to `check_hint`, for members that were started in these ways. It
+/// runs every check in `ROOT_CAUSE_CHECKS` and `INDEPENDENT_CHECKS`, so a new check is covered without a change here.
+fn for_each_hint(starts: Vec<Option<StartInfo>>, mut check_hint: impl FnMut(&str, Hint)) {
+    for start in starts {
         for set_state in CLUSTER_STATES {
             let mut other = member(0, |report| set_state(&mut report.status));
             let member_startup_options = &mut other.response.as_mut().unwrap().member_startup_options;
@@ -224,7 +264,6 @@ fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
             check_hint(MEMBER_DOWN, unresponsive(&members[1], error, &members).1);
         }
     }
-    assert!(last_resort_count > 0);
 }
 
 #[test]
@@ -260,8 +299,8 @@ fn every_current_problem_comes_with_hint() {
         report.status.cluster = None;
         report.status.reachable = vec![NodeId(1)];
     });
-    check_error("it knows no leader, although", |report| report.status.leader = None);
-    check_error("no link to n0: start the stopped members", |report| {
+    check_error("it has no leader, although", |report| report.status.leader = None);
+    check_error("no connection to n0: start the stopped members", |report| {
         report.status.leader = None;
         report.status.reachable = vec![NodeId(1)];
     });
@@ -272,7 +311,7 @@ fn every_current_problem_comes_with_hint() {
     });
     check_error("lost records", |report| report.status.log_incomplete = true);
     check_error("until the repair is complete", |report| report.status.unreadable_entries = 1);
-    check_error("it has no link to n0", |report| report.status.reachable = vec![NodeId(1)]);
+    check_error("it has no connection to n0", |report| report.status.reachable = vec![NodeId(1)]);
     check_warning("900 of at most 1000 requests", |report| {
         report.queued_commands = Utilization { used: 900, limit: 1000 }
     });
@@ -353,7 +392,7 @@ fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
     });
     let hints: Vec<_> = diagnose(&[read_only, corrupted]).iter().map(all_steps).collect();
     let mentions = |text| hints.iter().any(|hint| hint.contains(text));
-    assert!(mentions("problems of the disks first") && !mentions("ios recover"), "{hints:?}");
+    assert!(mentions("fix the disk problems first") && !mentions("ios recover"), "{hints:?}");
 }
 
 #[test]
@@ -371,7 +410,7 @@ fn hint_for_storage_faults_says_whether_recovery_is_automatic() {
     }
     check_error("no permission to write identity", |report| report.host.storage = Storage::Denied("identity".into()));
     let gone = |report: &mut Report| report.host.storage = Storage::Gone("identity was deleted".to_owned());
-    check_error("let an empty directory take its place", gone);
+    check_error("let it rejoin with an empty directory", gone);
     let diagnostics = diagnose(&[member(0, gone), member(1, gone)]);
     assert!(diagnostics.iter().all(|diagnostic| diagnostic.next_step.starts_with("do not stop it")), "{diagnostics:?}");
 }
@@ -379,7 +418,7 @@ fn hint_for_storage_faults_says_whether_recovery_is_automatic() {
 #[test]
 fn every_warning_comes_with_hint() {
     check_warning("[unsafe]", |report| report.host.is_durable = false);
-    check_warning("takes 30ms or longer", |report| report.host.sync_p99 = Nanos::millis(30));
+    check_warning("take 30ms or longer", |report| report.host.sync_p99 = Nanos::millis(30));
     check_warning("512 MiB are free", |report| {
         report.host.disk = Utilization { used: (100 << 30) - (512 << 20), limit: 100 << 30 };
     });
@@ -396,7 +435,7 @@ fn every_warning_comes_with_hint() {
     check_warning("9 unplanned elections in the last 10 minutes", |report| report.host.recent_elections = 9);
     check_warning("it runs 0.0.9, n0 runs 0.1.0", |report| report.host.version = "0.0.9".to_owned());
     let hint =
-        "write client = \"127.0.0.1:8080\" for member 0 into /c/ios.toml, then restart it: kill 101 && ios serve";
+        "write client = \"127.0.0.1:8080\" for member 0 into /c/ios.toml. Then restart it: kill 101 && ios serve";
     check_warning(hint, |report| {
         report.client_addresses.insert(NodeId(0), "elsewhere:1".to_owned());
     });
@@ -432,7 +471,7 @@ fn hint_for_a_stopped_member_has_its_original_start_command() {
         diagnostics_for(&members).remove(0).1
     };
     let command = "ios serve --id 1 --config /c/ios.toml --data /d/n1";
-    assert_eq!(hint_after(|_| ()), format!("it does not answer (refused): start it again: {command}"));
+    assert_eq!(hint_after(|_| ()), format!("it does not respond (refused): start it again: {command}"));
     let elsewhere = hint_after(|member| member.start.as_mut().unwrap().is_local = false);
     assert!(
         elsewhere.contains(&format!("start it again on its machine, here: {command} | if its data is lost")),
@@ -513,8 +552,11 @@ fn stopped_member_is_distinguished_from_unreachable_member() {
         assert_eq!((diagnostics.len(), diagnostics[0].member), (1, Some(1)), "only the silent member has a finding");
         diagnostics.remove(0).description
     };
-    assert_eq!(description(vec![NodeId(0)]), "it does not answer (refused)");
-    assert_eq!(description(vec![NodeId(0), NodeId(1)]), "it runs, but does not answer from here (refused)");
+    assert_eq!(description(vec![NodeId(0)]), "it does not respond (refused)");
+    assert_eq!(
+        description(vec![NodeId(0), NodeId(1)]),
+        "it is running, but does not respond to this machine (refused)"
+    );
 }
 
 #[test]
@@ -522,7 +564,7 @@ fn a_wrong_member_at_an_address_is_noticed() {
     let mut members = [member(0, |_| ()), member(1, |_| ())];
     members[1].endpoint = members[0].endpoint.clone();
     let diagnostics = diagnostics_for(&members);
-    assert!(diagnostics[0].1.contains("127.0.0.1:8080 is the address of n0, but n1 answers"), "{diagnostics:?}");
+    assert!(diagnostics[0].1.contains("127.0.0.1:8080 is the address of n0, but n1 responds"), "{diagnostics:?}");
 }
 
 #[test]

@@ -18,9 +18,28 @@ pub fn last_resorts_section(diagnostics: &[Diagnostic], members: &[PolledMember]
     (!steps.is_empty()).then(|| format!("LAST RESORT, only if the steps above cannot help. This can lose data.{steps}"))
 }
 
-/// An indented sentence on a new line, with its commands below it.
-fn format_step(sentence: &str, commands: &[String]) -> String {
-    let mut text = format!("\n         {sentence}");
+/// Splits the text of a hint into its sentences, so that each step gets a line of its own. Like the first sentence, the
+/// others then begin in lower case, unless they begin with a name.
+fn split_steps(text: &str) -> Vec<String> {
+    let mut steps: Vec<String> = Vec::new();
+    for part in text.split(". ") {
+        let first_word = part.split([' ', ',']).next().unwrap_or_default();
+        let is_name = ["Ios", "Kubernetes"].contains(&first_word) || first_word.chars().skip(1).any(char::is_uppercase);
+        match steps.last_mut() {
+            // A period that no capital letter follows does not end a sentence. It may be part of a path.
+            Some(step) if !part.starts_with(|letter: char| letter.is_ascii_uppercase()) => {
+                *step += &format!(". {part}")
+            }
+            Some(_) if !is_name => steps.push(part[..1].to_lowercase() + &part[1..]),
+            _ => steps.push(part.to_owned()),
+        }
+    }
+    steps
+}
+
+/// The sentences of a step on indented lines, with its commands below them.
+fn format_step(sentences: &str, commands: &[String]) -> String {
+    let mut text: String = split_steps(sentences).iter().map(|step| format!("\n         {step}")).collect();
     if !commands.is_empty() {
         text.push(':');
     }
@@ -82,6 +101,12 @@ pub fn format_duration(duration: Nanos) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_sentence_of_a_hint_gets_its_own_line() {
+        let steps = split_steps("keep /a. b/c. If it runs, stop it. Ios retries. TLS is off");
+        assert_eq!(steps, ["keep /a. b/c", "if it runs, stop it", "Ios retries", "TLS is off"]);
+    }
 
     #[test]
     fn durations_are_formatted_compactly() {

@@ -39,15 +39,15 @@ pub fn for_start_error(
     };
     if let ServerError::Open { error: OpenError::Journal(JournalError::Sealed), .. } = error {
         let takeover = format!(
-            "\nTo go on with this disk alone:\n  {} recover takeover {}",
+            "\nTo continue with only this disk:\n  {} recover takeover {}",
             quoted(&program()),
             quoted(&absolute_text(command.data)?)
         );
         return Some(takeover + &replacement_hint(leftovers, file, command, tls).unwrap_or_default());
     }
     if matches!(leftovers, LeftoverData::Files) && file.members.len() == 1 {
-        let hint = "\nIf this is the only member, make a new cluster: from its disk if `ios recover show` can read \
-                      it, otherwise from a backup. See `ios recover --help` and `ios restore --help`";
+        let hint = "\nIf this is the only member, create a new cluster.\nIf `ios recover show` can read the disk, use \
+            that disk: see `ios recover --help`.\nOtherwise use a backup: see `ios restore --help`";
         return Some(hint.to_owned());
     }
     replacement_hint(leftovers, file, command, tls)
@@ -97,7 +97,7 @@ fn replacement_hint(
     let running_address = others.clone().find(|address| query_status(target(address), STATUS_TIMEOUT).is_ok());
     let endpoint = quoted(running_address.or(others.next())?);
     if std::process::id() == 1 && file.replace == Replace::Auto {
-        return Some("\nIf the data of this member is lost for good, start it with an empty volume".to_owned());
+        return Some("\nIf the data of this member is permanently lost, start it with an empty volume".to_owned());
     }
     let (condition, join_command) = match systemctl("restart") {
         Some(restart) => (service_condition(file.replace), restart),
@@ -111,7 +111,7 @@ fn replacement_hint(
     }
     commands.push(join_command);
     Some(format!(
-        "\nIf the data of this member is lost for good, an empty directory can take its place{condition}:\n  {}",
+        "\nIf the data of this member is permanently lost, it can rejoin with an empty directory{condition}:\n  {}",
         commands.join("\n  ")
     ))
 }
@@ -120,7 +120,7 @@ fn replacement_hint(
 /// `--join`, so the member depends on automatic replacement.
 fn service_condition(replace: Replace) -> &'static str {
     match replace {
-        Replace::Auto => " (it becomes a voter after `replace_after`, or at once if you run `ios member replace`)",
+        Replace::Auto => " (it becomes a voter after `replace_after`, or immediately if you run `ios member replace`)",
         Replace::Manual => ", after you have set `replace = \"auto\"` in [node]",
     }
 }

@@ -37,8 +37,8 @@ pub fn find_join_target(cluster: &mut Cluster, id: NodeId, hint: &str) -> Result
         let errors =
             others.filter_map(|member| Some(format!("; {}: {}", member.endpoint, member.response.as_ref().err()?)));
         return Ok(Err(match members.iter().find_map(PolledMember::access_error).filter(|_| responses.is_empty()) {
-            Some(error) => format!("it cannot ask the others: {error}"),
-            None => format!("no other member leads a cluster{}{hint}", errors.collect::<String>()),
+            Some(error) => format!("it cannot query the other members: {error}"),
+            None => format!("none of the other members is a leader{}{hint}", errors.collect::<String>()),
         }));
     };
     let mut peers = responses.iter().map(|(_, status)| status).filter(|status| status.cluster == cluster_id);

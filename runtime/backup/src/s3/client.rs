@@ -174,7 +174,7 @@ impl Rejection {
         } else if is_about_time || message.starts_with("Request is not") {
             hint = ". Check the clock of this machine".to_owned();
         } else if self.is_about_key() {
-            hint = format!(". Check {key}, and its rights for the bucket {}", bucket.name());
+            hint = format!(". Check {key}, and its permissions for the bucket {}", bucket.name());
         } else if status.is_redirection() || code.starts_with("Authorization") || code.is_empty() && *status == 400 {
             hint = format!(". Check AWS_REGION and AWS_ENDPOINT_URL, which lead to {url} in {}", bucket.region());
         } else if *status == 404 {

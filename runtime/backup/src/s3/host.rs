@@ -133,7 +133,7 @@ fn execute(command: &mut Command) -> io::Result<CommandOutput> {
     })?;
     let stdout = receiver.recv_timeout(PROCESS_TIMEOUT).unwrap_or_else(|_| {
         child.kill()?;
-        Err(io::Error::other(format!("it has not answered within {PROCESS_TIMEOUT:?}")))
+        Err(io::Error::other(format!("it has not responded within {PROCESS_TIMEOUT:?}")))
     });
     let status = child.wait()?.code().unwrap_or(-1);
     Ok(CommandOutput { status, stdout: stdout?, stderr: Vec::new() })

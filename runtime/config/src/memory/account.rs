@@ -49,8 +49,8 @@ impl Demand {
 /// The settings need more memory than the budget has.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "this member needs {} MiB of memory, but its budget is {} MiB{}. Raise `memory` in [node], which by default is \
-     most of the memory of the container or the machine{}",
+    "this member needs {} MiB of memory, but its budget is {} MiB{}. By default, the budget is most of the memory of \
+     the container or the machine. Add memory, or raise `memory` in [node] (IOS_NODE_MEMORY){}",
     needed.div_ceil(MIB), budget / MIB, costs.concat(), if costs.is_empty() { "" } else { ", or lower these settings" }
 )]
 pub struct BudgetExceeded {

@@ -81,7 +81,8 @@ impl ClientTls {
             match client_config(ca, identity_paths, NATIVE_ALPN) {
                 Ok(new_config) => *config = Arc::new(new_config),
                 Err(error) => {
-                    tracing::warn!(why = %error, "the changed certificates cannot be used; the old ones stay in use");
+                    tracing::warn!(why = %error, "the changed certificates cannot be used; the old certificates stay \
+                        in use");
                 }
             }
         }

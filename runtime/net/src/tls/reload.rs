@@ -194,8 +194,9 @@ impl Reloader {
         reloader.warn_of_defects(unix_seconds);
         if reloader.loaded.verifier.as_ref().is_some_and(|verifier| verifier.dials_without_host) {
             tracing::warn!(
-                "the certificate with which this member dials names no host, so any such certificate of the authority \
-                 passes as a member, unless its common name is excluded"
+                "the certificate that this member presents when it connects to peers names no host. So the other \
+                 members accept any such certificate from the CA as a member, unless they restrict the allowed \
+                 common names"
             );
         }
         Ok(reloader)
@@ -224,7 +225,7 @@ impl Reloader {
         if let Some(reason) = error
             && self.failure_log.record(now).is_some()
         {
-            tracing::warn!(why = %reason, "the changed certificates cannot be used; the old ones stay in use");
+            tracing::warn!(why = %reason, "the changed certificates cannot be used; the old certificates stay in use");
         }
     }
 
@@ -239,13 +240,14 @@ impl Reloader {
         tracing::info!(%certificate, expires = %date(expires), "new connections use the renewed certificates");
         // The operator may have dropped a name or changed the issuer on purpose, so each causes only a warning.
         if self.loaded.chain[0].names.iter().any(|name| !new_files.chain[0].names.contains(name)) {
-            tracing::warn!(%certificate, "the renewed certificate has lost a name; clients that use that name fail");
+            tracing::warn!(%certificate, "the renewed certificate lacks a name that the old certificate had; clients \
+                that connect to that name will fail");
         }
         if self.loaded.trusts_own_issuer() && !new_files.trusts_own_issuer() {
             tracing::warn!(
                 %certificate,
-                "this member's certificate is no longer issued by an authority in client_ca; check that clients \
-                 trust the new issuer, and that the issuer of the clients' certificates is in client_ca"
+                "this member's certificate is no longer issued by a CA in client_ca (--trusted-ca-file); check that \
+                 clients trust the new issuer, and that the issuer of the clients' certificates is in that file"
             );
         }
         self.contents_in_use = contents;

@@ -101,7 +101,10 @@ impl ClientVerifier {
         if certificate.names.is_empty() && !self.ignores_hosts_of(certificate, role) {
             reject("names no host, so it cannot belong to a member")
         } else if !rules.names.is_empty() && !rules.names.contains(&name) {
-            reject(format_args!("has the common name {:?}, which is not in peer_names", certificate.printable_name()))
+            reject(format_args!(
+                "has the common name {:?}, which is not in peer_names (--peer-cert-allowed-cn)",
+                certificate.printable_name()
+            ))
         } else {
             Ok(())
         }
@@ -275,7 +278,9 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
             "the certificate or one of its issuers is revoked".to_owned()
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) if side == Side::Peer => {
-            "the other side does not speak TLS. If it is a member, check `peers` in [tls] on both members".to_owned()
+            "the other side does not speak TLS. If it is a member, check the TLS settings for peers on both members \
+             (`peers` in [tls], or the scheme of the peer URLs)"
+                .to_owned()
         }
         Error::NoCertificatesPresented if side == Side::Peer => "the other side has sent no certificate".to_owned(),
         Error::NoApplicationProtocol if side == Side::Peer => "the other side is a client, not a member".to_owned(),
@@ -286,10 +291,12 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
             format!("the other side has sent the TLS alert {alert:?}; its log says why")
         }
         Error::InvalidCertificate(CertificateError::UnknownIssuer) if side == Side::Peer => {
-            "the issuer is not in peer_ca, or an intermediate certificate is missing".to_owned()
+            "the issuer is not in peer_ca (--peer-trusted-ca-file), or an intermediate certificate is missing"
+                .to_owned()
         }
         Error::NoCertificatesPresented => {
-            "the client has sent no certificate. It needs one issued by an authority in client_ca".to_owned()
+            "the client has sent no certificate. It needs a certificate from a CA in client_ca (--trusted-ca-file)"
+                .to_owned()
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the client does not speak TLS. Its address for this member has to begin with https://".to_owned()
@@ -298,7 +305,7 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
             format!("the client has sent the alert {alert:?}. Check that it trusts this member's certificate")
         }
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "the issuer is not in client_ca, or an intermediate certificate is missing".to_owned()
+            "the issuer is not in client_ca (--trusted-ca-file), or an intermediate certificate is missing".to_owned()
         }
         Error::InvalidCertificate(CertificateError::Other(OtherError(reason)))
             if reason.is::<CertificateRejection>() =>

@@ -42,7 +42,7 @@ impl Clients {
         match traffic {
             Traffic::Request(request) => inputs.push_back(Input::Client { connection, request }),
             Traffic::Response(response) => self.queue_response(now, connection, &response, inputs),
-            Traffic::Break => self.close(now, connection, "a fault breaks it", inputs),
+            Traffic::Break => self.close(now, connection, "a fault injected for testing has closed it", inputs),
         }
     }
 }

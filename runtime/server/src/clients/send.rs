@@ -70,10 +70,10 @@ impl Clients {
         }
         self.unsent = unsent;
         while let Some(id) = self.unauthenticated.next_eviction(self.table.memory(&*self.gateway).limit as usize) {
-            self.close(now, id, "it holds too much memory for a connection without a user", inputs);
+            self.close(now, id, "it uses too much memory for an unauthenticated connection", inputs);
         }
         for id in self.table.evictions_for_pool() {
-            self.close(now, id, "the data needs this connection's memory, and it has been silent longest", inputs);
+            self.close(now, id, "its memory is needed for stored data, and it has been idle the longest", inputs);
         }
         for id in self.table.evictions_for_memory(now, &mut *self.gateway) {
             self.close(now, id, "the memory for clients is used up, and this connection holds the most", inputs);

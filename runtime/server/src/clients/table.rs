@@ -304,7 +304,12 @@ impl Table {
         self.evictions.inc();
         if let Some(suppressed) = self.eviction_log.record(now) {
             let limit = self.connections_max();
-            tracing::warn!(limit, suppressed, "too many client connections; closed the one that was idle for longest");
+            tracing::warn!(
+                limit,
+                suppressed,
+                "too many client connections; closed the connection that was idle for \
+                longest"
+            );
         }
         Some((id, "it was idle longest when the connection limit was reached"))
     }
@@ -381,7 +386,7 @@ impl Table {
             if let Some(suppressed) = self.rejection_log.record(now) {
                 let address = connection.address;
                 let limit = self.connections_max();
-                tracing::warn!(%address, limit, suppressed, "too many client connections; refused one");
+                tracing::warn!(%address, limit, suppressed, "too many client connections; rejected a new connection");
             }
         }
         self.deadlines.set(id, Some(connection.identify_deadline));

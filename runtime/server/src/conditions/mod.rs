@@ -135,7 +135,7 @@ fn describe_if(holds: bool, sentence: &str) -> Option<String> {
 
 fn data_directory_gone(report: &Report) -> Option<String> {
     let Storage::Gone(reason) = &report.host.storage else { return None };
-    Some(format!("its data directory is gone ({reason}): it answers reads and stores nothing"))
+    Some(format!("its data directory is gone ({reason}): it cannot store anything, but still serves reads"))
 }
 
 fn disk_full(report: &Report) -> Option<String> {
@@ -143,7 +143,7 @@ fn disk_full(report: &Report) -> Option<String> {
 }
 
 fn disk_read_only(report: &Report) -> Option<String> {
-    describe_if(report.host.storage == Storage::ReadOnly, "its file system is read-only, so it stores nothing")
+    describe_if(report.host.storage == Storage::ReadOnly, "its file system is read-only, so it cannot store anything")
 }
 
 fn disk_permission_denied(report: &Report) -> Option<String> {
@@ -152,7 +152,9 @@ fn disk_permission_denied(report: &Report) -> Option<String> {
 }
 
 fn disk_stalled(report: &Report) -> Option<String> {
-    let sentence = || format!("its disk has not completed a write for {STALL_TIMEOUT}, so it counts in no quorum");
+    let sentence = || {
+        format!("its disk has not completed a write for {STALL_TIMEOUT}, so the member does not count towards a quorum")
+    };
     (report.host.storage == Storage::Silent).then(sentence)
 }
 
@@ -166,11 +168,14 @@ fn not_durable(report: &Report) -> Option<String> {
 }
 
 fn root_on_loopback(report: &Report) -> Option<String> {
-    describe_if(report.host.root_on_loopback, "with --root-on-loopback, every program on its machine is root")
+    describe_if(
+        report.host.root_on_loopback,
+        "it runs with --root-on-loopback, so every program on its machine has the permissions of the user root",
+    )
 }
 
 fn for_tests(report: &Report) -> Option<String> {
-    let sentence = "its cluster was created to test clients, and may fail their calls on purpose";
+    let sentence = "its cluster was created to test clients, and may fail their requests on purpose";
     describe_if(report.host.version.ends_with(crate::VERSION_FOR_TESTS), sentence)
 }
 
@@ -188,7 +193,7 @@ fn disk_corrupted(report: &Report) -> Option<String> {
 fn disk_slow(report: &Report) -> Option<String> {
     let p99 = report.host.sync_p99;
     let milliseconds = p99.0 / 1_000_000;
-    (p99 > SLOW_SYNC).then(|| format!("its disk is slow: one sync in a hundred takes {milliseconds}ms or longer"))
+    (p99 > SLOW_SYNC).then(|| format!("its disk is slow: 1% of syncs take {milliseconds}ms or longer"))
 }
 
 fn disk_nearly_full(report: &Report) -> Option<String> {
@@ -202,8 +207,8 @@ fn backup_overdue(report: &Report) -> Option<String> {
     let now = report.status.wall_clock_time;
     // A member that is still catching up may not have applied the entries that record later backups.
     (report.lag? <= LAG_MAX && now > backup.overdue_at?).then(|| match backup.time.is_known() {
-        true => format!("a backup is overdue: the last one has the state as of {}", backup.time),
-        false => "a backup is overdue: `ios backup` has not stored one of this cluster yet".to_owned(),
+        true => format!("a backup is overdue: the last backup contains the data as of {}", backup.time),
+        false => "a backup is overdue: `ios backup` has not yet stored a backup of this cluster".to_owned(),
     })
 }
 
@@ -216,8 +221,9 @@ fn quarantined(report: &Report) -> Option<String> {
 fn log_forked(Report { status, forks, quarantine, .. }: &Report) -> Option<String> {
     let is_stuck =
         status.leader.is_none_or(|leader| forks.contains(&leader)) && quarantine.is_none() && !forks.is_empty();
-    is_stuck
-        .then(|| format!("its log has forked from that of {}: each side has writes that the other lacks", names(forks)))
+    is_stuck.then(|| {
+        format!("its log has forked from that of {}: each member has writes that the other lacks", names(forks))
+    })
 }
 
 fn refused(report: &Report) -> Option<String> {
@@ -229,8 +235,8 @@ fn refused(report: &Report) -> Option<String> {
 fn foreign_member(report: &Report) -> Option<String> {
     let describe = |(relation, other): &(Relation, Handshake)| {
         let cluster = match relation {
-            Relation::Ancestor => "the old cluster, which this one has taken over".to_owned(),
-            Relation::Rival => "a second cluster from a takeover".to_owned(),
+            Relation::Ancestor => "the old cluster, which this cluster has replaced by a takeover".to_owned(),
+            Relation::Rival => "a second cluster that was created by a takeover".to_owned(),
             Relation::OtherToken => {
                 format!("a cluster with the token {:?}", other.ancestry.token.as_deref().unwrap_or_default())
             }
@@ -238,7 +244,7 @@ fn foreign_member(report: &Report) -> Option<String> {
         };
         let state = match other.state {
             MemberState::TakenOver | MemberState::Quarantined => "is in quarantine",
-            _ if other.leader.is_some() => "takes writes there",
+            _ if other.leader.is_some() => "accepts writes there",
             _ => "has no leader",
         };
         format!("{other} belongs to {cluster}, and {state}")
@@ -256,11 +262,11 @@ fn bootstrapping(Report { status, may_shorten_members, .. }: &Report) -> Option<
         let count = status.members.len();
         let missing = names(&unreachable_peers(status));
         if missing.is_empty() {
-            return "first start: the members are up, and are forming the cluster".to_owned();
+            return "first start: all members are running, and are forming the cluster".to_owned();
         }
         let waiting = format!("first start: waiting until all {count} members have been up once; missing: {missing}");
         if *may_shorten_members && count > 2 {
-            return format!("{waiting}. A restored cluster can also begin with a majority of its members");
+            return format!("{waiting}. A restored cluster can also start with only a majority of its members");
         }
         waiting
     })
@@ -280,8 +286,8 @@ fn learner(Report { status, .. }: &Report) -> Option<String> {
 
 fn no_leader(Report { status, .. }: &Report) -> Option<String> {
     (status.cluster.is_some() && status.leader.is_none()).then(|| match &unreachable_peers(status)[..] {
-        [] => "it knows no leader, although its connections to all members are open".to_owned(),
-        missing => format!("it knows no leader, and has no link to {}", names(missing)),
+        [] => "it has no leader, although it is connected to all other members".to_owned(),
+        missing => format!("it has no leader, and no connection to {}", names(missing)),
     })
 }
 
@@ -296,7 +302,7 @@ fn behind(report: &Report) -> Option<String> {
     match report.lag {
         Some(_) if report.is_catching_up => Some("it is behind, and is still catching up with the leader".to_owned()),
         Some(_) => (report.behind_for > BEHIND_GRACE).then(|| {
-            format!("it has been too far behind to answer reads for {}s", report.behind_for.0 / Nanos::secs(1).0)
+            format!("it has been too far behind to serve reads for {}s", report.behind_for.0 / Nanos::secs(1).0)
         }),
         None => describe_if(repairing(report).is_none(), "it is behind, and waits for a snapshot"),
     }
@@ -304,7 +310,7 @@ fn behind(report: &Report) -> Option<String> {
 
 fn peer_unreachable(Report { status, .. }: &Report) -> Option<String> {
     let missing = unreachable_peers(status);
-    (status.cluster.is_some() && !missing.is_empty()).then(|| format!("it has no link to {}", names(&missing)))
+    (status.cluster.is_some() && !missing.is_empty()).then(|| format!("it has no connection to {}", names(&missing)))
 }
 
 fn commits_stalled(report: &Report) -> Option<String> {
@@ -351,13 +357,13 @@ fn log_amounts(report: &Report) -> [(Utilization, &str); 2] {
 
 fn log_full(report: &Report) -> Option<String> {
     let amount = describe_first_matching(&log_amounts(report), |log| log.limit > 0 && log.used >= log.limit)?;
-    Some(format!("its log holds {amount}: as leader it refuses writes until a snapshot is done"))
+    Some(format!("its log holds {amount}, so as the leader it rejects writes until a snapshot is complete"))
 }
 
 fn log_nearly_full(report: &Report) -> Option<String> {
     let amount =
         describe_first_matching(&log_amounts(report), is_nearly_full).filter(|_| log_full(report).is_none())?;
-    Some(format!("its log holds {amount}: snapshots take too long"))
+    Some(format!("its log holds {amount}, because snapshots take too long"))
 }
 
 fn quota_exceeded(report: &Report) -> Option<String> {
@@ -370,7 +376,10 @@ fn quota_exceeded(report: &Report) -> Option<String> {
                 quota_origin(report)
             );
         }
-        format!("the store is full: it holds {used} bytes, and refuses to grow above {limit}{}", quota_origin(report))
+        format!(
+            "the store is full: it holds {used} bytes, and rejects writes that add data because its quota is {limit}{}",
+            quota_origin(report)
+        )
     };
     state.exceeds(100).then(sentence)
 }
@@ -391,7 +400,7 @@ pub fn smallest_voters(report: &Report) -> Vec<String> {
 
 fn quota_origin(report: &Report) -> String {
     let smallest = smallest_voters(report).join(" and ");
-    if smallest.is_empty() { smallest } else { format!("; the memory or disk of {smallest} sets the quota") }
+    if smallest.is_empty() { smallest } else { format!("; the quota is limited by the memory or disk of {smallest}") }
 }
 
 /// Machines of the same type differ slightly in their memory, so this member is reported only if its quota is clearly
@@ -416,22 +425,23 @@ fn too_small(report: &Report) -> Option<String> {
 
 fn alarm(report: &Report) -> Option<String> {
     let kind = report.usage.alarms.iter().map(|alarm| alarm.kind).max()?;
-    Some(format!("an operator has raised the alarm {kind}, so it refuses writes"))
+    Some(format!("an operator has raised the alarm {kind}, so it rejects writes"))
 }
 
 fn overloaded(report: &Report) -> Option<String> {
     match describe_first_matching(&[(report.queued_commands, "requests")], is_nearly_full) {
         Some(amount) => Some(format!("it is overloaded: {amount} are queued")),
-        None => {
-            describe_if(report.host.rejections.requests > 0, "it has refused requests as overloaded in the last minute")
-        }
+        None => describe_if(
+            report.host.rejections.requests > 0,
+            "it has rejected requests as overloaded in the last minute",
+        ),
     }
 }
 
 fn connections_refused(report: &Report) -> Option<String> {
     describe_if(
         report.host.rejections.connections > 0,
-        "it has refused clients in the last minute: too many are connected",
+        "it has rejected clients in the last minute, because too many were connected",
     )
 }
 
@@ -442,10 +452,12 @@ fn connections_nearly_full(Report { host, .. }: &Report) -> Option<String> {
 
 fn client_memory(Report { host, .. }: &Report) -> Option<String> {
     if host.rejections.out_of_memory > 0 {
-        return Some("it has closed connections in the last minute: the memory for clients was used up".to_owned());
+        return Some(
+            "it has closed connections in the last minute, because the memory for clients was used up".to_owned(),
+        );
     }
     let amount = describe_first_matching(&[(host.client_memory, "bytes")], is_nearly_full)?;
-    Some(format!("incomplete requests and unread answers take {amount}"))
+    Some(format!("incomplete requests and unread responses use {amount}"))
 }
 
 fn memory_nearly_full(report: &Report) -> Option<String> {
@@ -455,7 +467,9 @@ fn memory_nearly_full(report: &Report) -> Option<String> {
 
 fn file_limit_low(report: &Report) -> Option<String> {
     let files @ Utilization { used, limit } = report.host.file_descriptors;
-    files.exceeds(100).then(|| format!("it may open {limit} files, but `clients_max` connections need {used}"))
+    files
+        .exceeds(100)
+        .then(|| format!("it may open {limit} files, but needs {used} for its maximum number of client connections"))
 }
 
 // ---- TLS.
@@ -494,8 +508,12 @@ fn certificate_rejected(report: &Report) -> Option<String> {
 fn tls_without_identity(report: &Report) -> Option<String> {
     let &Certificate { is_generated, has_anonymous_peers, .. } = report.host.certificate.as_ref()?;
     let faults = [
-        (has_anonymous_peers, "its TLS between members has no authority, so anyone who reaches it can act as a member"),
-        (is_generated, "it has made its own certificate for clients, so they cannot tell it from an impostor"),
+        (
+            has_anonymous_peers,
+            "it verifies no certificates of its peers, because it has no peer CA, so anyone who reaches it can act as a \
+             member",
+        ),
+        (is_generated, "it uses a self-signed certificate for clients, so they cannot distinguish it from an impostor"),
     ];
     faults
         .into_iter()

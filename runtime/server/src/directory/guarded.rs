@@ -125,11 +125,12 @@ impl GuardedPath {
             FileType::Directory => return Ok(()),
             FileType::RegularFile if stat.st_nlink <= 1 || belongs_to_owner => return Ok(()),
             FileType::RegularFile => ("a hard link", "If you trust it, replace it with a copy"),
-            FileType::Symlink => ("a symbolic link", "If you trust its target, move or mount that there"),
+            FileType::Symlink => ("a symbolic link", "If you trust its target, move or mount the target at that path"),
             _ => ("a special file", "Remove it"),
         };
         Err(self.rejection(&format!(
-            "is {description}, which root does not open in the directory of another user. {remedy}"
+            "is {description}. For security, a process that runs as root does not open such a file in another user's \
+             directory. {remedy}"
         )))
     }
 
@@ -272,8 +273,8 @@ impl GuardedPath {
         WARNING.call_once(|| {
             tracing::warn!(
                 %error,
-                "root cannot hand new files over to {owner}, who owns their directory: that needs CAP_CHOWN and \
-                 CAP_DAC_OVERRIDE. Run `chown -R` before that user takes over"
+                "root cannot hand new files over to {owner}, who owns their directory, because this process lacks \
+                 CAP_CHOWN or CAP_DAC_OVERRIDE. Run `chown -R` before you run Ios as that user"
             );
         });
         Ok(())

@@ -85,7 +85,9 @@ pub enum DirectoryError {
     Formatted(PathBuf),
     #[error("data directory {0} holds the data of etcd, or a state that was restored for `ios etcd`")]
     OfEtcd(PathBuf),
-    #[error("{0} holds the data of Ios in `ios`, and beside it that of etcd or a backup. Move one of them away")]
+    #[error(
+        "{0} holds the data of Ios in `ios`, and also the data of etcd or a restored backup. Move one of them away"
+    )]
     Mixed(PathBuf),
     #[error(
         "data directory {0} has the layout of an earlier version of Ios. {advice}",

@@ -35,7 +35,7 @@ impl Directory {
         if recorded != Some(space)
             && let Err(error) = self.directory_handle.replace(SPACE, format!("{space}\n").as_bytes())
         {
-            tracing::warn!("the next start measures the disk space anew: {error}");
+            tracing::warn!("cannot store the measured disk space, so the next start will measure it again: {error}");
             // If the volume is too full even for this file, its free space says nothing about the member's usual space.
             // So without a recorded value, use the size of the volume.
             return Ok(Some(if recorded.is_none() { round_down(total) } else { space }));

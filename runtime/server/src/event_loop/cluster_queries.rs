@@ -63,7 +63,7 @@ impl<S: Service> EventLoop<S> {
         match input {
             Input::Client { connection, request } if self.host_info.is_for_tests && changes_replicas(&request.body) => {
                 let rejection =
-                    Rejection::NoChange("this cluster was created for tests, so it keeps its members".into());
+                    Rejection::NoChange("this cluster was created for tests, so its members cannot be changed".into());
                 let response = ClientResponse::Rejected { request: request.key(), rejection };
                 self.state.out.push(Output::Reply { connection, response });
             }

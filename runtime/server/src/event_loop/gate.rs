@@ -92,7 +92,10 @@ impl<S: Service> EventLoop<S> {
         // voters hold all earlier entries.
         let has_applied_first_entry = self.node.applied() >= self.node.in_force().first;
         if self.node.votes() && has_applied_first_entry && std::mem::take(&mut self.gate.is_joining) {
-            tracing::info!("this disk is a voter now, in place of any earlier one, which may be destroyed");
+            tracing::info!(
+                "this disk is a voter now; any earlier disk of this member is no longer needed, and may be \
+                destroyed"
+            );
         }
         if let Some(warning) = long_revisions_warning(self.node.status().revision.0)
             && std::mem::take(&mut self.gate.may_warn_about_long_revisions)
@@ -117,8 +120,9 @@ impl<S: Service> EventLoop<S> {
             let is_pending = metadata.abandonments.iter().any(|known| known.stage != AbandonmentStage::RevisionRaised);
             if is_new && is_pending && self.node.service().requests_to_skip_to(floor).is_some() {
                 tracing::warn!(
-                    "a takeover was abandoned. Before this cluster accepts a write, it raises its revision above those \
-                     of the abandoned cluster, and compacts its history. Watches must start over"
+                    "a takeover was abandoned. Before this cluster accepts a write, it raises its revision above the \
+                     revisions of the abandoned cluster, and compacts its history. Clients must restart their \
+                     watches"
                 );
             }
         }

@@ -122,7 +122,7 @@ impl<P: ServerBinary> Driver<'_, P> {
     /// its flags name no member to query.
     fn find_join_target(&mut self, contents: &Contents) -> Result<JoinTarget, P::Error> {
         match self.binary.find_join_target() {
-            Err(_) if *contents != Contents::Empty => Ok(Err("it cannot ask the cluster".to_owned())),
+            Err(_) if *contents != Contents::Empty => Ok(Err("it cannot query the cluster".to_owned())),
             result => result,
         }
     }
@@ -148,7 +148,10 @@ impl<P: ServerBinary> Driver<'_, P> {
                 &complete(metadata),
             )
             .map(|()| {
-                tracing::info!("the data directory was empty: a new cluster begins when all its members have started")
+                tracing::info!(
+                    "the data directory was empty, so a new cluster will form when all its members have \
+                    started"
+                )
             }),
             Step::Restore(metadata) => {
                 let replaces = if contents == Contents::Backup { self.found } else { DirectoryState::Nothing };
@@ -156,7 +159,12 @@ impl<P: ServerBinary> Driver<'_, P> {
                 let bytes = state.service().size();
                 let capacity = options.upgraded_capacity.or(options.capacity);
                 if let Some(quota) = capacity.map(|capacity| capacity.quota_bytes).filter(|quota| bytes > *quota) {
-                    tracing::warn!(bytes, quota, "the restored state exceeds the quota, so it cannot grow");
+                    tracing::warn!(
+                        bytes,
+                        quota,
+                        "the restored data exceeds the quota, so writes that add data will \
+                        be rejected"
+                    );
                 }
                 install::restoration(*node, configuration, state, RestoredLeases::Keep)
                     .and_then(|restoration| install::install_state(data, replaces, &complete(metadata), restoration))
@@ -178,24 +186,25 @@ impl<P: ServerBinary> Driver<'_, P> {
             Step::ChangeRestoredMembers(metadata) => install::change_restored_members::<P::Service>(&config, metadata)
                 .map(|()| {
                     tracing::warn!(
-                        "the list of members has changed, so the restored cluster now begins with {} members. Each of \
-                         them needs the same list. Add any other member later, with an empty data directory",
+                        "the list of members has changed, so the restored cluster now begins with {} members. All of \
+                         these members need the same list. You can add further members later, with empty data \
+                         directories",
                         configuration.members().len()
                     )
                 }),
             Step::IgnoreMemberList(rejection) => {
                 tracing::warn!(
-                    "the changed list of members is ignored, because {rejection}. To begin with any other members, \
-                     restore the backup again"
+                    "the changed list of members is ignored, because {rejection}. To start the cluster with different \
+                     members, restore the backup again"
                 );
                 Ok(())
             }
             Step::TakeOver => force_new_cluster::<P>(&config, self.binary.service()),
             Step::IgnoreForce => {
                 tracing::warn!(
-                    "--force-new-cluster is ignored, because the previous start had it too. Remove it. To take over \
-                     again, start once without it, and then with it. A cluster manager that passes the flag only when \
-                     it wants a takeover can set IOS_NODE_REPEAT_FORCE_NEW_CLUSTER=true"
+                    "--force-new-cluster is ignored, because the previous start had it too. Remove the flag. If you \
+                     really want another takeover, start once without it, and then with it. If a cluster manager \
+                     passes the flag only when it wants a takeover, set IOS_NODE_REPEAT_FORCE_NEW_CLUSTER=true"
                 );
                 Ok(())
             }
@@ -203,8 +212,9 @@ impl<P: ServerBinary> Driver<'_, P> {
                 .map(|()| {
                     tracing::warn!(
                         "--force-new-cluster was given with another name and another peer URL, so this data directory \
-                         is now a clone: a separate cluster of one. It never contacts, joins or stops the original \
-                         cluster. Remove --force-new-cluster. Leases have new ids"
+                         is now a clone: a separate cluster with one member. The clone never contacts, joins or \
+                         stops the original cluster. All leases have new ids. Remove --force-new-cluster before \
+                         the next start"
                     )
                 }),
             Step::Listen => wait_for_callers(&config).map(|callers| self.startup.heard(callers)),
@@ -254,9 +264,9 @@ fn force_new_cluster<P: ServerBinary>(config: &ServerConfig, service: P::Service
     };
     match attempt() {
         Ok(()) => tracing::warn!(
-            "this member has taken over, as a cluster of one. Remove --force-new-cluster. Add each other member \
-             anew, and let it join with an empty directory. Leases have new ids. Old members that cannot reach this \
-             one go on serving"
+            "this member has taken over, and is now the only member of a new cluster. All leases have new ids. Old \
+             members that cannot reach this member may continue to serve clients. Remove --force-new-cluster \
+             before the next start. Then add each other member again, and let it join with an empty directory"
         ),
         Err(TakeoverError::Rejected(rejection @ TakeoverRejection::Alone)) => {
             tracing::info!("--force-new-cluster: {rejection}")

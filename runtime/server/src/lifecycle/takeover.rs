@@ -20,7 +20,10 @@ use std::{
 pub enum TakeoverError {
     #[error(transparent)]
     Rejected(#[from] TakeoverRejection),
-    #[error("a member may still run, but TLS fails at {0}. Renew the certificates, or stop that process")]
+    #[error(
+        "a member may still be running at {0}, but TLS to that address fails. Renew the certificates, or stop \
+        that process"
+    )]
     Tls(String),
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
@@ -69,12 +72,15 @@ impl<S: Service + Send> Takeover<S> {
         }
         let fresher = Some(self.survivor.fresher(self.callers.received())).filter(|members| !members.is_empty());
         let fresher_hint = fresher.map(|members| {
-            format!("{members} may have later writes. Take over there, or combine the disks: see `ios recover --help`")
+            format!(
+                "{members} may have newer writes. Take over on the member with the newest data, or combine the \
+                disks: see `ios recover --help`"
+            )
         });
-        let time = written.map(|time| format!(", and those after {time} certainly are")).unwrap_or_default();
+        let time = written.map(|time| format!(", and writes after {time} are certainly lost")).unwrap_or_default();
         let revision = handshake.revision;
-        let corruption_warning =
-            is_corrupted.then(|| "this disk is damaged, so a backup or another disk may have more".to_owned());
+        let corruption_warning = is_corrupted
+            .then(|| "this disk is damaged, so a backup or another disk may have more of the data".to_owned());
         fresher_hint
             .into_iter()
             .chain(corruption_warning)

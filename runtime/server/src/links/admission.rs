@@ -111,8 +111,8 @@ impl Admission {
         Err(match self.members.get(&peer) {
             Some(address) => format!(
                 "its certificate is not valid for {}, the host of {peer}. If {peer} has moved, run `ios member move` \
-                 or `etcdctl member update`. If all others have moved while this member was down, start it once with \
-                 IOS_NODE_ADMIT_HOSTS=\"['HOST', 'HOST']\"",
+                 or `etcdctl member update`. If all other members have moved while this member was down, start \
+                 this member once with IOS_NODE_ADMIT_HOSTS=\"['HOST', 'HOST']\"",
                 host_of(address)
             ),
             None => format!("{peer} is not a member. To let it join: ios member reserve {} --peer HOST:PORT", peer.0),

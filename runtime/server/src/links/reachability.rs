@@ -105,8 +105,8 @@ impl Reachability {
                 }
                 None => tracing::warn!(
                     peer = %id, error, away_s,
-                    "a member is not connected to this one: check that the other member runs, and that its \
-                     configuration has an address for this member that is reachable from its machine"
+                    "another member has not connected to this member. Check that the other member is running, and \
+                     that its configuration has an address for this member that is reachable from its machine"
                 ),
             }
         }

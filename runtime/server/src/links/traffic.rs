@@ -36,18 +36,20 @@ impl TrafficMetrics {
             own_id,
             disconnects: registry.declare(
                 "etcd_network_disconnected_peers_total",
-                "Links to another member that have ended, for any reason",
+                "Connections to another member that were closed, for any reason",
                 Family::default(),
             ),
             sent_bytes: counters("etcd_network_peer_sent_bytes_total", "Bytes queued for another member"),
             received_bytes: counters("etcd_network_peer_received_bytes_total", "Bytes read from another member"),
             failures: counters(
                 "etcd_network_peer_sent_failures_total",
-                "Failed attempts to connect to another member, and messages to it that found no link or a full queue",
+                "Failed attempts to connect to another member, and messages dropped because there was no connection \
+                 or the queue was full",
             ),
             failed_reads: counters(
                 "etcd_network_peer_received_failures_total",
-                "Links that ended because a read from another member failed, also because that member had stopped",
+                "Connections that were closed because reading from another member failed, for example because that \
+                 member had stopped",
             ),
             round_trips: registry.declare(
                 "etcd_network_peer_round_trip_time_seconds",

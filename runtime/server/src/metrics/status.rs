@@ -20,15 +20,17 @@ type Row = (&'static str, fn(&Diagnostics) -> u64, &'static str);
 const TABLE: &[Row] = &[
     ("ios_member_id", |diagnostics| diagnostics.report.status.node.0.into(), "The id of this member"),
     ("ios_member_starts_total", |diagnostics| diagnostics.report.status.incarnation.0,
-        "Starts of this member on its data directory"),
-    ("ios_members", |diagnostics| diagnostics.report.status.members.len() as u64, "Members of the cluster"),
-    ("ios_peers_connected", peers_connected, "Other members to which this member is connected"),
+        "How often this member has started with its current data directory"),
+    ("ios_members", |diagnostics| diagnostics.report.status.members.len() as u64,
+        "The number of members in the cluster"),
+    ("ios_peers_connected", peers_connected, "The number of other members to which this member is connected"),
     ("ios_failures_survived", failures_survived,
-        "How many more members may fail, whichever they are. Only the leader knows which members are far behind"),
+        "How many more member failures the cluster can tolerate in the worst case. Only the leader knows which \
+         members are far behind"),
     ("ios_addresses_checksum", addresses_checksum,
-        "A checksum of the addresses of all members. It should be equal at all members"),
+        "A checksum of the addresses of all members. It should be the same on all members"),
     ("ios_has_leader", |diagnostics| diagnostics.report.status.leader.is_some().into(),
-        "1 if this member leads or follows a leader"),
+        "1 if this member is the leader or follows a leader"),
     ("ios_view", |diagnostics| diagnostics.report.status.view.round,
         "The view, like a term in Raft. Every election raises it"),
 
@@ -40,32 +42,35 @@ const TABLE: &[Row] = &[
         "The last log index that this member stores"),
     ("ios_log_entries", |diagnostics| diagnostics.report.log_entries.used, "Entries in the log"),
     ("ios_log_entries_limit", |diagnostics| diagnostics.report.log_entries.limit,
-        "The setting `length`. With this many log entries, the leader refuses writes until a snapshot is complete"),
+        "The setting `length`. With this many log entries, the leader rejects writes until a snapshot is complete"),
     ("ios_log_entries_missing", |diagnostics| diagnostics.report.status.unreadable_entries,
-        "Log entries that the disk lost and that are still to be fetched from other members"),
+        "Log entries that were lost on the disk and still have to be fetched from other members"),
     ("ios_log_incomplete", |diagnostics| diagnostics.report.status.log_incomplete.into(),
         "1 while the member repairs a log that has lost an unknown number of entries"),
 
     ("ios_revision", |diagnostics| diagnostics.report.status.revision.0, "The revision of the store"),
     ("ios_keys", |diagnostics| diagnostics.report.usage.keys, "Keys in the store"),
     ("ios_leases", |diagnostics| diagnostics.report.usage.leases, "Leases in the store"),
-    ("ios_state_bytes", |diagnostics| diagnostics.report.usage.state.used, "Memory of all keys, values and leases"),
+    ("ios_state_bytes", |diagnostics| diagnostics.report.usage.state.used,
+        "Memory used by all keys, values and leases"),
     ("ios_state_quota_bytes", |diagnostics| diagnostics.report.usage.state.limit,
-        "The quota of the smallest voter, above which writes that add data are refused; 0 if there is none"),
-    ("ios_history_bytes", |diagnostics| diagnostics.report.usage.history.used, "Memory of earlier versions of keys"),
+        "The cluster's quota, which is the lowest quota of any voter. Above it, writes that add data are rejected; 0 \
+         if there is no quota"),
+    ("ios_history_bytes", |diagnostics| diagnostics.report.usage.history.used,
+        "Memory used by earlier versions of keys"),
     ("ios_history_limit_bytes", |diagnostics| diagnostics.report.usage.history.limit,
-        "The hard limit of the history in the whole cluster. At this size, each write drops the oldest versions"),
+        "The cluster-wide hard limit on the history. At this size, each write discards the oldest versions"),
 
     ("ios_sessions", |diagnostics| diagnostics.report.status.sessions,
         "Open sessions of clients, in the whole cluster"),
     ("ios_requests_queued", |diagnostics| diagnostics.report.queued_commands.used,
-        "Writes that wait for a log index. This number stays above zero only under overload"),
+        "Writes that are waiting to be proposed. This number stays above zero only under overload"),
     ("ios_client_connections", |diagnostics| diagnostics.report.host.clients.used,
-        "Client connections at all addresses, out of `clients_max`"),
+        "Client connections on all addresses. The limit is `clients_max`"),
     ("ios_client_buffer_bytes", |diagnostics| diagnostics.report.host.client_memory.used,
-        "Memory for incomplete requests and unsent responses, out of `clients_memory`"),
+        "Memory used for incomplete requests and unsent responses. The limit is `clients_memory`"),
     ("ios_client_connections_refused_total", |diagnostics| diagnostics.rejections.connections,
-        "Connections that were refused because of `clients_max` or the limit of open files"),
+        "Connections that were rejected because of `clients_max` or the limit of open files"),
     ("ios_client_connections_out_of_memory_total", |diagnostics| diagnostics.rejections.out_of_memory,
         "Connections that were closed because `clients_memory` was used up"),
 
@@ -80,7 +85,7 @@ const TABLE: &[Row] = &[
     ("ios_disk_size_bytes", |diagnostics| diagnostics.report.host.disk.limit,
         "Size of the file system that holds the data directory"),
     ("ios_scrub_passes_total", |diagnostics| diagnostics.report.scrub.passes,
-        "Complete passes of the scrubber over files and memory"),
+        "Complete passes of the scrubber, which checks files and memory for corruption"),
     ("ios_scrub_damaged_files_total", |diagnostics| diagnostics.report.scrub.corrupt_files,
         "Files that the running member has found damaged or missing. It repairs them, but its disk may be failing"),
 
@@ -94,26 +99,26 @@ const TABLE: &[Row] = &[
     ("etcd_debugging_mvcc_current_revision", |diagnostics| diagnostics.report.status.revision.0,
         "The same as `ios_revision`"),
     ("etcd_debugging_mvcc_compact_revision", |diagnostics| diagnostics.compacted.0,
-        "The revision of the last compaction; 0 before the first"),
+        "The revision of the last compaction; 0 if there has been no compaction"),
     ("etcd_debugging_mvcc_db_compaction_keys_total", |diagnostics| diagnostics.activity.compacted_changes,
-        "Changes of keys that compactions have removed from the history of the cluster"),
+        "Key changes that compactions have removed from the history of the cluster"),
     ("etcd_debugging_mvcc_watcher_total", |diagnostics| diagnostics.watches.open,
         "Open watches of all clients of this member"),
     ("etcd_debugging_mvcc_slow_watcher_total", |diagnostics| diagnostics.watches.behind,
         "Watches that lag behind the revision of this member"),
     ("etcd_debugging_lease_granted_total", |diagnostics| diagnostics.activity.granted_leases,
-        "Grants of leases that this process has applied"),
+        "Lease grants that this process has applied"),
     ("etcd_debugging_lease_renewed_total", |diagnostics| diagnostics.activity.renewed_leases,
-        "Renewals of leases that this process has applied. In etcd, only the leader counts them"),
+        "Lease renewals that this process has applied. In etcd, only the leader counts them"),
     ("etcd_debugging_lease_revoked_total",
         |diagnostics| diagnostics.activity.revoked_leases + diagnostics.activity.expired_leases,
-        "Revocations of leases that this process has applied. As in etcd, an expiry counts too"),
+        "Lease revocations that this process has applied. As in etcd, expired leases count too"),
     ("etcd_debugging_mvcc_total_put_size_in_bytes", |diagnostics| diagnostics.activity.put_bytes,
-        "Counts the bytes of the keys and values in the puts that this process has applied"),
+        "Total bytes of the keys and values in the puts that this process has applied"),
     ("etcd_debugging_auth_revision", |diagnostics| diagnostics.auth_revision,
-        "Rises with each change of users or roles, and when authentication is turned on or off"),
+        "Increases with each change of users or roles, and when authentication is turned on or off"),
     ("etcd_debugging_server_lease_expired_total", |diagnostics| diagnostics.activity.expired_leases,
-        "Expiries of leases that this process has applied. In etcd, only the leader counts them"),
+        "Lease expirations that this process has applied. In etcd, only the leader counts them"),
     ("etcd_server_proposals_committed_total", |diagnostics| diagnostics.report.status.commit_index.0,
         "The same as `ios_commit_index`. Unlike in etcd, a log entry holds a batch of writes"),
     ("etcd_server_proposals_applied_total", |diagnostics| diagnostics.report.status.applied.0,
@@ -124,7 +129,7 @@ const TABLE: &[Row] = &[
     ("etcd_mvcc_db_total_size_in_bytes", |diagnostics| diagnostics.report.usage.database_bytes(),
         "The size that the quota limits: the same as `ios_state_bytes`, but at least 1"),
     ("etcd_mvcc_db_total_size_in_use_in_bytes", |diagnostics| diagnostics.report.usage.database_bytes(),
-        "The same as the total size, because no free space counts against the quota"),
+        "The same as the total size, because free space never counts against the quota in Ios"),
 ];
 
 /// These metrics are gauges although their names end with `_total`, because etcd names them so.
@@ -173,9 +178,10 @@ impl Diagnostics {
             [(id, flag(true))],
         );
         let cluster = status.cluster.map_or("none".to_owned(), |cluster| cluster.to_string());
-        let help = "The id of the cluster, as a label. It should be equal at all members";
+        let help = "The id of the cluster, as a label. It should be the same on all members";
         registry.declare_labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);
-        let help = "1 for the role that this member has, 0 for all others. One member should be the leader";
+        let help =
+            "1 for the current role of this member, and 0 for all other roles. Exactly one member should be the leader";
         let label = |role: ReportedRole| if role == ReportedRole::PreCandidate { "pre_candidate" } else { role.name() };
         registry.declare_labeled(
             "ios_role",
@@ -191,7 +197,7 @@ impl Diagnostics {
         let leader = ConstGauge::new(status.leader.map_or(-1, |leader| i64::from(leader.0)));
         registry.add("ios_leader_id", "The id of the leader, or -1 if this member knows none", leader);
         let time = ConstGauge::new(host.unix_ns as f64 / 1e9);
-        registry.add("ios_time_seconds", "The Unix time at this member, to detect clock skew", time);
+        registry.add("ios_time_seconds", "The Unix time on this member, for detecting clock skew", time);
         let expiry = ConstGauge::new(
             host.certificate.as_ref().map_or(f64::INFINITY, |certificate| certificate.not_after as f64),
         );
@@ -215,9 +221,9 @@ impl Diagnostics {
         let Latencies { writes, reads, sessions } = self.latencies.clone();
         let kinds = [("write", writes), ("read", reads), ("session", sessions)]
             .map(|(kind, histogram)| (kind, Latency(histogram)));
-        let help = "Latency from the arrival of a request to its response, on any port. Refused requests do not count";
+        let help = "Latency from the arrival of a request to its response, on any port. Rejected requests do not count";
         registry.declare_labeled("ios_request_duration_seconds", help, "kind", kinds);
-        let help = "The TTLs of the leases whose grant this process has applied, in seconds";
+        let help = "The TTLs of the leases granted since this process started, in seconds";
         registry.add("etcd_debugging_lease_ttl_total", help, LeaseTtls(self.activity));
         add_peers(&registry, self);
         add_alarms(&registry, report);
@@ -239,7 +245,7 @@ fn add_peers(registry: &Registry, diagnostics: &Diagnostics) {
     registry.add("etcd_network_known_peers", help, LabeledSeries(known.collect()));
     links.remove(&status.node);
     let active = links.into_iter().map(|(peer, is_linked)| series(peer, is_linked));
-    let help = "1 while this member has a link to that member";
+    let help = "1 while this member is connected to the member in the label";
     registry.add("etcd_network_active_peers", help, LabeledSeries(active.collect()));
 }
 

@@ -28,7 +28,7 @@ const ROWS_MAX = 64;
 const PERMISSION_LABELS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 const BUILT_IN = new Map([
   ["root", "Everything"],
-  ["ios:monitor", "Status, findings and metrics"],
+  ["ios:monitor", "Status, diagnostics and metrics"],
   ["ios:backup", "Monitoring, and backups of all data"],
   ["ios:operator", "Monitoring, members and settings"],
 ]);
@@ -66,10 +66,10 @@ export function readableKeys(view, caller, page) {
   if (links.length && !/[?&](key|prefix)=/.test(location.hash)) {
     const query = [`prefix=${toUrl(allowed[0].prefix ?? "")}`, ...location.hash.split("?").slice(1)].join("&");
     if (links.length === 1 && allowed[0].prefix) location.replace(`#/${page}?${query}`);
-    return empty("keys", "Your keys", "Your roles cover these:", h("div.chips", links));
+    return empty("keys", "Your keys", "You have access to these keys:", h("div.chips", links));
   }
-  const offer = links.length ? " These are open to you:" : "";
-  return forbidden(`Your roles do not cover these keys.${offer}`, h("div.chips", links));
+  const offer = links.length ? " You can read these:" : "";
+  return forbidden(`You may not read these keys.${offer}`, h("div.chips", links));
 }
 
 async function loadAll(caller, search, progress) {
@@ -93,13 +93,13 @@ function change(view, title, body, method, request) {
   return () => openDialog(view, draw, (fields) => call(`auth/${method}`, request(fields)).then(() => "Done"));
 }
 
-const atOnce = () => h("p", "This takes effect at once, also for open connections and watches.");
+const atOnce = () => h("p", "This takes effect immediately, even for open connections and watches.");
 const nameField = () => field("Name", input("name", { required: true }));
 const passwordField = () =>
   field(
     "Password",
     input("password", { type: "password", autocomplete: "new-password" }),
-    "Without one, the user needs a client certificate.",
+    "Without a password, the user needs a client certificate.",
   );
 const shown = (rows, names) => rows.length < names.length && muted(`${rows.length} of ${count(names.length)}`);
 
@@ -176,7 +176,7 @@ function roleCard(view, { isRoot, roles, roleNames }) {
     ["Permissions", permissions],
     ["", actions, "number"],
   ]);
-  const none = empty("access", "No roles", roleNames.length ? "No name matches." : "`root` can grant you one.");
+  const none = empty("access", "No roles", roleNames.length ? "No name matches." : "`root` can grant you a role.");
   const aside = [shown(roles, roleNames), isRoot && button([icon("plus"), "Add role"], add, "small")];
   return card("Roles", aside, roles.length ? list : none);
 }
@@ -185,11 +185,15 @@ export function access(view, { search = "" }, caller) {
   const state = view.poll("access", ({ progress }) => loadAll(caller, search, progress));
   const draw = (all) => [
     !caller.user &&
-      notice("warn", "Authentication is off.", prose("Everybody may do everything until `ios auth enable`.")),
-    !all.isRoot && notice("info", "These are your own rights.", prose("The role `root` sees and changes all.")),
+      notice("warn", "Authentication is off.", prose("Every client has full access until you run `ios auth enable`.")),
+    !all.isRoot &&
+      notice("info", "These are your own permissions.", prose("Only the role `root` can see and change all users.")),
     userCard(view, all),
     roleCard(view, all),
   ];
   const target = (search) => href("access", { search });
-  return () => [heading("Access", "Who may do what", filter("Filter by name", search, target)), loaded(state, draw)];
+  return () => [
+    heading("Access", "Users, roles and permissions", filter("Filter by name", search, target)),
+    loaded(state, draw),
+  ];
 }

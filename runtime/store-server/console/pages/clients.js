@@ -29,7 +29,7 @@ function trafficColumns([busiest]) {
 function traffic({ clients = [], prefixes = [] }) {
   const link = (prefix) => (prefix ? h("a.key", { href: href("keys", { prefix }) }, show(prefix)) : muted("no prefix"));
   const list = (title, rows, ...columns) => {
-    const quiet = empty("clients", "All quiet", "There were no such requests in the last seconds.");
+    const quiet = empty("clients", "All quiet", "There were no such requests in the last few seconds.");
     const content = rows.length ? table(rows.slice(0, ROWS_MAX), [...columns, ...trafficColumns(rows)]) : quiet;
     return card(title, muted("last 10 seconds"), content);
   };
@@ -73,7 +73,7 @@ export function clients(view, parameters) {
   const missing = ({ name, reason }) => notice("warn", `The clients of ${name} are missing:`, reason);
   const choices = { "": "Traffic", connections: "Connections", watches: "Watches" };
   return () => [
-    heading("Clients", "Who uses the cluster, at all members", tabs("clients", parameters, "tab", choices)),
+    heading("Clients", "The clients of all members", tabs("clients", parameters, "tab", choices)),
     loaded(usage, (value) => [value.missing?.map(missing), drawTab(value)]),
   ];
 }

@@ -59,7 +59,7 @@ export function events(view, { only }) {
     return [
       missing.map(({ name, reason }) => notice("warn", `The events of ${name} are missing:`, reason)),
       bursts(chosen.slice(-wanted)).map(burstCard),
-      !chosen.length && empty("events", "No such events", "The members that answer have recorded none."),
+      !chosen.length && empty("events", "No such events", "The reachable members have recorded none."),
       chosen.length > wanted && h("div.more", button("Show older", showOlder)),
     ];
   };

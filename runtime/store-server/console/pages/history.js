@@ -35,7 +35,7 @@ const COUNTED_PAGES_MAX = 100;
 const FOLDED_CHANGES = 3;
 const LIVE_CHANGES = 7;
 
-export const authorOf = ({ author }) => (author?.lease_expiry ? muted("the end of a lease") : client(author));
+export const authorOf = ({ author }) => (author?.lease_expiry ? muted("an expired lease") : client(author));
 const kindOf = (change) =>
   change.deleted ? badge("deleted", "bad") : change.created ? badge("created", "good") : badge("changed", "info");
 
@@ -128,7 +128,7 @@ function changeOf(change, hasDiff) {
     h("div.change", kindOf(change), keyLink(fromBase64(change.key))),
     hasDiff && diff(change.created || change.compacted ? undefined : before, change.deleted ? undefined : after),
     hasDiff && isCut && h("small", `Only the first ${size(Math.max(before.length, after.length))} are compared.`),
-    change.compacted && h("small", "The value before is compacted."),
+    change.compacted && h("small", "The previous value has been compacted."),
   ];
 }
 
@@ -159,14 +159,14 @@ function revisionOf(view, scope, { unfolded, totals }, entry) {
       changes.slice(0, isFolded ? FOLDED_CHANGES : undefined).map((change) => changeOf(change, !isFolded)),
       isFolded
         ? button(`Show ${total}`, unfold, "small")
-        : isCut && h("small", "Filter by a longer prefix for the rest."),
+        : isCut && h("small", "To see the rest, filter by a longer prefix."),
     ),
   );
 }
 
 export function revisionList(view, scope, { revisions, hasOlder, state, page }) {
   const compaction = page.oldest_revision > 1 && `The history before revision ${page.oldest_revision} is compacted.`;
-  if (!revisions.length) return empty("history", "No changes", compaction || "The history has nothing that matches.");
+  if (!revisions.length) return empty("history", "No changes", compaction || "No change matches the filter.");
   const older = button("Older", () => {
     state.wanted += PAGE_OPERATIONS;
     view.refresh();

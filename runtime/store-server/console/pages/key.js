@@ -106,7 +106,7 @@ export function edit(view, name, pair) {
 function remove(view, name, pair) {
   const hint = () =>
     pair.lease
-      ? notice("warn", "This key has a lease.", "If it is a lock, its holder runs on until it notices.")
+      ? notice("warn", "This key has a lease.", "If it is a lock, its holder keeps running until it notices the loss.")
       : h("p.muted", "You can undo this until the history is compacted.");
   const draw = () => ({
     title: "Delete this key?",
@@ -116,7 +116,7 @@ function remove(view, name, pair) {
   });
   openDialog(view, draw, async () => {
     const { succeeded, revision } = await compareAndSet(name, pair, "request_delete_range");
-    if (!succeeded) throw new Error("Somebody has changed this key meanwhile. Look at it again first.");
+    if (!succeeded) throw new Error("Somebody has changed this key in the meantime. Review the new value first.");
     return `Deleted in revision ${revision}`;
   });
 }
@@ -143,7 +143,7 @@ function valueCard(key, value, chosen) {
     "Value",
     tabs("key", { key, as }, "as", forms),
     h("pre.value", { class: as, tabindex: 0 }, as === "json" ? highlight(shown) : shown || muted("empty")),
-    whole !== shown && h("div.more", muted("This is the beginning. The editor has the whole value.")),
+    whole !== shown && h("div.more", muted("This is the beginning of the value. Click Edit to see all of it.")),
   );
 }
 
@@ -176,7 +176,7 @@ export function key(view, { key = "", as }, caller) {
     return [
       pair
         ? h("div.columns", valueCard(key, value, as), details(pair, value, last))
-        : empty("keys", "This key does not exist", "If it was deleted, its history can bring it back."),
+        : empty("keys", "This key does not exist", "If it was deleted, you can restore it from its history."),
       card(
         "History",
         [],

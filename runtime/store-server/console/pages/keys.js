@@ -148,7 +148,7 @@ export function keys(view, { prefix = "", search = "", order }, caller) {
   return () => [
     heading(
       "Keys",
-      prefix || search ? breadcrumbs("keys", prefix) : "What the cluster stores, and what fills it",
+      prefix || search ? breadcrumbs("keys", prefix) : "The stored keys, and the space that they use",
       filter("Search in names", search, (search) => href("keys", { prefix, search })),
       button([icon("plus"), "New key"], () => edit(view, prefix), "primary"),
     ),

@@ -37,8 +37,8 @@ function revokeButton(view, id, owner) {
       h("p", "All keys of this lease are deleted. Each of its locks goes to the next waiter."),
       notice(
         "warn",
-        "The holder runs on until it notices.",
-        "Meanwhile two programs may act as the holder, unless their resource checks the fencing token. ",
+        "The holder keeps running until it notices the loss.",
+        "Until then, two programs may act as the holder, unless the resource checks the fencing token. ",
         "Stop the holder first if you can.",
       ),
     ],
@@ -102,7 +102,8 @@ export function locks(view, { tab, prefix = "" }, caller) {
     list.refresh();
   };
   const draw = (all) => {
-    const hint = listName === "locks" ? "`ios lock NAME -- COMMAND` takes one." : "`ios lease grant 60s` makes one.";
+    const hint =
+      listName === "locks" ? "Take one with `ios lock NAME -- COMMAND`." : "Create one with `ios lease grant 60s`.";
     if (!all.length) return empty("locks", `No ${listName}`, hint);
     const rows = all.slice(0, wanted);
     return [
@@ -113,11 +114,11 @@ export function locks(view, { tab, prefix = "" }, caller) {
   const denied = () =>
     listName === "locks"
       ? readableKeys(view, caller, "locks")
-      : forbidden("This list needs the right to read all keys.");
+      : forbidden("This list needs permission to read all keys.");
   return () => [
     heading(
       "Locks",
-      "Who holds what, and who waits",
+      "Locks, elections and leases, with their holders and waiters",
       listName === "locks" && filter("Filter by prefix", prefix, (prefix) => href("locks", { prefix })),
       tabs("locks", { tab }, "tab", { "": "Locks", leases: "Leases" }),
     ),

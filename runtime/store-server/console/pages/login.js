@@ -7,9 +7,11 @@ import { sentence } from "../format.js";
 import { empty, notice, prose } from "../widgets.js";
 
 export const LEADERLESS_LOGIN =
-  "After a minute without a leader, a member serves only users with `ios:monitor`, as it may have missed a revocation.";
+  "After a minute without a leader, a member serves only users with the role `ios:monitor`, " +
+  "because it may have missed a change of permissions.";
 const USED_LINK =
-  "Each link of `ios ui` works once, so open the last one in its output. If somebody else has used yours, stop it.";
+  "Each link that `ios ui` prints works only once, so open the newest link in its output. " +
+  "If somebody else has used your link, stop `ios ui`.";
 
 const explain = ({ message }) => (message === "no leader" ? prose(LEADERLESS_LOGIN) : sentence(message));
 

@@ -29,6 +29,14 @@ function toneOf({ role, silence }) {
   return { leader: "info", follower: "good" }[role] ?? "warn";
 }
 
+/** Plain names for the states whose names in the API are protocol terms. */
+const STATE_LABELS = { "no link": "unreachable", "pre-candidate": "electing" };
+
+function stateLabel({ role, silence }) {
+  const state = role ?? silence;
+  return STATE_LABELS[state] ?? state;
+}
+
 /** The members on a ring. A link is drawn if at least one of its ends has reported. */
 function picture(members) {
   const radius = Math.min(25, 150 / members.length);
@@ -53,7 +61,7 @@ function picture(members) {
       h(
         "text.caption",
         { y: (radius + 16) * (y(at) < 0 ? -1 : 1) },
-        member.role === "follower" ? `lag ${count(member.lag)}` : (member.role ?? member.silence),
+        member.role === "follower" ? `lag ${count(member.lag)}` : stateLabel(member),
       ),
     );
   const links = members.map((_, i) => members.slice(0, i).map((_, j) => link(i, j)));
@@ -62,7 +70,7 @@ function picture(members) {
 }
 
 function lastScrub({ scrub }) {
-  if (!scrub?.passes) return muted(scrub ? "not since start" : "off");
+  if (!scrub?.passes) return muted(scrub ? "not yet" : "off");
   return [ago(now() - scrub.age_ms), scrub.found > 0 && [" ", badge(`${count(scrub.found)} damaged`, "warn")]];
 }
 
@@ -79,7 +87,7 @@ function certificates(members) {
   };
   const list = table(rows, [
     ["Name", (certificate) => sentence(visible(certificate.name))],
-    ["Ends", (certificate) => dateAndTime(certificate.end_ms), "number optional"],
+    ["Expires", (certificate) => dateAndTime(certificate.end_ms), "number optional"],
     ["Time left", left, "number"],
   ]);
   return rows.length > 0 && card("Certificates", h("code", "ios tls list"), list);
@@ -94,7 +102,7 @@ function memberTable(members) {
   return table(members, [
     ["Member", (member) => h("span.client", h("b", member.name), " ", muted(member.address))],
     ...(members.some((member) => member.zone) ? [["Zone", (member) => member.zone ?? muted("–")]] : []),
-    ["Role", (member) => [badge(member.role ?? member.silence, toneOf(member)), memberRole(member)]],
+    ["Role", (member) => [badge(stateLabel(member), toneOf(member)), memberRole(member)]],
     ["Lag", known((member) => count(member.lag)), "number"],
     ["Clients", known((member) => count(member.connections)), "number optional"],
     ["Sync p99", known((member) => latency(member.sync_p99_us)), "number optional"],
@@ -106,6 +114,13 @@ function memberTable(members) {
 
 const targetName = (node) => (node === null ? "Cluster" : `n${node}`);
 
+/** A hint with each of its sentences on a line of its own, followed by its commands. */
+function hint(text, commands) {
+  const steps = sentence(text).split(/\. (?=[A-Z])/);
+  const ending = (position) => (position === steps.length - 1 && commands.length > 0 ? ":" : ".");
+  return [steps.map((step, position) => h("p", prose(step + ending(position)))), commands.map(command)];
+}
+
 /**
  * The steps that can lose data. They stay folded until the operator opens them, and a recovery of the cluster is last.
  */
@@ -113,9 +128,7 @@ function lastResorts(diagnostics, fold) {
   const ofMembers = diagnostics.filter(({ node }) => node !== null);
   const ofCluster = diagnostics.filter(({ node }) => node === null);
   const steps = [...ofMembers, ...ofCluster].flatMap(({ node, last_resorts }) =>
-    last_resorts.map(({ text, commands }) =>
-      notice("warn", targetName(node), h("p", prose(sentence(text))), commands.map(command)),
-    ),
+    last_resorts.map(({ text, commands }) => notice("warn", targetName(node), hint(text, commands))),
   );
   if (!steps.length) return null;
   const title = "Last resort, only if the steps above cannot help. This can lose data.";
@@ -123,8 +136,10 @@ function lastResorts(diagnostics, fold) {
 }
 
 function diagnosticNotice({ node, now, what: description, next_step, commands }) {
-  const title = prose(`${targetName(node)}: ${description}`);
-  return notice(now ? "bad" : "warn", title, h("p", prose(sentence(next_step))), commands.map(command));
+  // "n0: it is behind" becomes "n0 is behind".
+  const named = `${targetName(node)}: ${description}`.replace(/^(n\d+): it /, "$1 ");
+  const title = node === null && !/^its? /.test(description) ? sentence(description) : named;
+  return notice(now ? "bad" : "warn", prose(title), hint(next_step, commands));
 }
 
 function figures({ members, findings: diagnostics, timeline, keys, leases, state, history, backup_time_ms }) {
@@ -145,7 +160,7 @@ function figures({ members, findings: diagnostics, timeline, keys, leases, state
     figure("History", href("keys", { order: "history" }), size(history.used), "of earlier revisions"),
     backup_time_ms
       ? figure("Backup", false, `${age(backup_time_ms)} old`, dateAndTime(backup_time_ms).slice(0, -3))
-      : figure("Backup", false, "None", "see ios backup"),
+      : figure("Backup", false, "None", "use ios backup"),
   );
 }
 
@@ -182,10 +197,14 @@ export function overview(view, _, caller) {
     const versions = [...new Set(members.flatMap((member) => member.version ?? []))].join(", ");
     const facts = muted(`version ${versions} · revision ${revision}`);
     const steps = h("div.findings", diagnostics.map(diagnosticNotice), lastResorts(diagnostics, fold));
+    const problems = diagnostics.length > 0 && card("Problems and next steps", h("code", "ios doctor"), steps);
+    // In an outage, the next steps must be visible without scrolling.
+    const isUrgent = diagnostics.some((diagnostic) => diagnostic.now);
     return [
       figures(state),
+      isUrgent && problems,
       card("Members", facts, h("div.members", picture(members), memberTable(members))),
-      diagnostics.length > 0 && card("Findings", h("code", "ios doctor"), steps),
+      !isUrgent && problems,
       charts(state, cursor),
       certificates(members),
     ];

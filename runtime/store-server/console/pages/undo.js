@@ -9,7 +9,8 @@ import { newOperation, scan, selectionOf } from "../operations.js";
 import { badge, loaded, muted, notice, prose, table } from "../widgets.js";
 
 const STEPS_MAX = 100;
-const COMPACTED = "Its beginning is compacted. For the rest, use `ios revert PREFIX --to TIME --archive TARGET`.";
+const COMPACTED =
+  "Its first changes have been compacted. For the rest, use `ios revert PREFIX --to TIME --archive TARGET`.";
 const isWrite = (step) => ["restore", "delete"].includes(step.action);
 
 /** Sends each message until no keys remain, and reports the sums after each call. */
@@ -44,7 +45,7 @@ function summary({ restored, deleted, skipped, steps, more }, isDryRun, isPartia
   const rest = restored + deleted + skipped - steps.length;
   const tone = isDryRun || more ? "info" : skipped > 0 || isPartial ? "warn" : "good";
   return [
-    notice(tone, title, isDryRun && "Nothing is written yet."),
+    notice(tone, title, isDryRun && "Nothing has been written yet."),
     isPartial && notice("warn", "This is only a part of the operation.", prose(COMPACTED)),
     steps.length > 0 && h("div.card.steps", list, rest > 0 && h("div.more", muted(`and ${count(rest)} more`))),
   ];
@@ -59,7 +60,7 @@ function takeBack(view, scope, title, method, prepare) {
   let done;
   let error;
   const body = () => {
-    if (error) return notice("bad", "This cannot be taken back.", prose(sentence(error.message)));
+    if (error) return notice("bad", "This cannot be undone.", prose(sentence(error.message)));
     return plan ? summary(done ?? plan, !done, isPartial) : loaded({});
   };
   const draw = () => {

@@ -85,9 +85,12 @@ impl Flags {
         let lowered = granted
             .into_iter()
             .filter(|(flag, value)| self.number(flag).is_ok_and(|requested: u64| requested > *value));
-        let v2 = self.is_enabled("enable-v2").then(|| self.error("enable-v2", "clients of version 2 will fail"));
-        let wal =
-            self.explicit_value("wal-dir").map(|_| self.error("wal-dir", "stays unused: the journal is in --data-dir"));
+        let v2 = self
+            .is_enabled("enable-v2")
+            .then(|| self.error("enable-v2", "Ios does not serve version 2 of the API, so v2 clients will fail"));
+        let wal = self
+            .explicit_value("wal-dir")
+            .map(|_| self.error("wal-dir", "stays unused, because Ios keeps its log in --data-dir"));
         lowered
             .map(|(flag, value)| self.error(flag, format!("lowered to {value}; see `ios etcd --help`")))
             .chain(v2)

@@ -73,12 +73,15 @@ impl Flags {
         let mut warnings = Vec::from_iter(self.check_peer_ports(&peers, peer_tls.as_ref())?);
         for (flag, tls) in [("auto-tls", &tls), ("peer-auto-tls", &peer_tls)] {
             warnings.extend(tls.as_ref().filter(|_| self.is_enabled(flag)).map(|tls| match tls.generated {
-                Some(_) => self.error(flag, "this encrypts connections, but identifies nobody"),
+                Some(_) => {
+                    self.error(flag, "this encrypts connections, but does not verify the identity of the other side")
+                }
                 None => self.error(flag, "has no effect, because a certificate is given"),
             }));
         }
         if peer_tls.as_ref().is_some_and(|tls| tls.ca.is_none() && tls.generated.is_none()) {
-            let message = "is not set, so callers need no certificate. Dialed members need one that the system trusts";
+            let message = "is not set, so members that connect to this member need no certificate. When this member \
+                connects to another, that member needs a certificate that the operating system trusts";
             warnings.push(self.error("peer-trusted-ca-file", message));
         }
         if !self.own_peer()?.is_https() && peers.iter().all(|port| port.scheme == Scheme::Tls) {
@@ -91,7 +94,11 @@ impl Flags {
             );
         }
         if self.explicit_value("cors").is_some() && self.list("cors").any(|origin| origin == "*") {
-            warnings.push(self.error("cors", "`*` lets no page of another site in; list the origins"));
+            warnings.push(self.error(
+                "cors",
+                "unlike in etcd, `*` does not allow requests from web pages of other \
+                origins; list the allowed origins explicitly",
+            ));
         }
         let clients = ClientPorts { etcd, metrics, tls, ..ClientPorts::default() };
         Ok(Ports {
@@ -281,9 +288,10 @@ impl Flags {
             false => versions.contains(&2) && is_listed(suite),
         });
         if enabled.is_empty() {
-            return Err(
-                self.error("tls-max-version", "leaves no cipher suite; see --tls-min-version and --cipher-suites")
-            );
+            return Err(self.error(
+                "tls-max-version",
+                "no usable cipher suite remains; see --tls-min-version and --cipher-suites",
+            ));
         }
         Ok(disabled)
     }

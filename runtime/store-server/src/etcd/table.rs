@@ -17,89 +17,112 @@ pub(super) enum FlagSupport {
 /// `name=default`. A flag with the default `true` or `false` needs no value.
 #[rustfmt::skip]
 pub(super) const TABLE: &[(FlagSupport, &str, &str)] = &[
-    (Supported, "name=default data-dir", "The directory is `NAME.etcd` by default"),
+    (Supported, "name=default data-dir",
+        "The member's name and data directory. The directory is `NAME.etcd` by default"),
     (Supported, "wal-dir",
-        "The journal stays in `--data-dir`. A WAL of etcd in this directory counts as the data of etcd"),
+        "Ios keeps its log in `--data-dir`. It only checks this directory for a WAL of etcd, which it treats as \
+         unconverted etcd data"),
     (Supported, "initial-cluster-token=etcd-cluster",
-        "Stored at a bootstrap or restore, and inherited by joiners. Members with another token are ignored"),
+        "The token is stored when a cluster is created or restored, and members that join later inherit it. Members \
+         with a different token are ignored"),
     (Supported, "force-new-cluster=false",
-        "Like `ios recover takeover` with any loss accepted. It acts only if the previous start lacked it"),
-    (Supported, "config-file", "A YAML file, which replaces all other flags and `ETCD_` variables"),
+        "Makes this member a new cluster of one, like `ios recover takeover --accept-loss`. Acknowledged writes can \
+         be lost. The flag is ignored if the previous start had it too"),
+    (Supported, "config-file",
+        "A YAML configuration file. If it is given, all other flags and `ETCD_` variables are ignored"),
     (Supported, "listen-client-urls=http://localhost:2379 listen-client-http-urls",
-        "Each URL serves gRPC, HTTP and the commands of `ios`. The schemes are `http`, `https`, `unix` and `unixs`. \
-        One address may have two"),
-    (Supported, "listen-metrics-urls", "These serve only health checks and metrics"),
-    (Supported, "advertise-client-urls=http://localhost:2379", "The member list shows them as given"),
+        "Each URL serves gRPC, HTTP and the `ios` commands. The schemes are `http`, `https`, `unix` and `unixs`. The \
+         same address may be listed with two schemes"),
+    (Supported, "listen-metrics-urls", "These URLs serve only health checks and metrics"),
+    (Supported, "advertise-client-urls=http://localhost:2379",
+        "The client URLs that the member list shows for this member"),
     (Supported, "listen-peer-urls=http://localhost:2380 initial-advertise-peer-urls=http://localhost:2380",
-        "Members connect to the first advertised URL"),
+        "The URLs for traffic between members. Other members connect to the first advertised URL"),
     (Supported, "initial-cluster initial-cluster-state=new",
-        "With `new`, an empty directory bootstraps a cluster. With `existing`, it joins one"),
+        "These flags apply when the data directory is empty. With `new`, the member creates a cluster with the listed \
+         members. With `existing`, it joins a running cluster"),
     (Supported, "cert-file key-file trusted-ca-file client-crl-file client-cert-allowed-hostname",
-        "TLS for clients. With an authority, each client needs a certificate"),
-    (Supported, "client-cert-auth=false", "The common name of a client's certificate is its user"),
+        "TLS for clients. If `--trusted-ca-file` is set, every client needs a certificate"),
+    (Supported, "client-cert-auth=false",
+        "The common name in a client's certificate is used as the client's user name"),
     (Supported, "peer-cert-file peer-key-file peer-trusted-ca-file peer-client-cert-auth=false peer-crl-file \
-        peer-cert-allowed-cn peer-cert-allowed-hostname", "TLS between members. With an authority it is always mutual"),
-    (Supported, "peer-client-cert-file peer-client-key-file", "The certificate with which a member dials"),
+        peer-cert-allowed-cn peer-cert-allowed-hostname", "TLS between members. If `--peer-trusted-ca-file` is set, \
+            both sides always verify each other's certificate"),
+    (Supported, "peer-client-cert-file peer-client-key-file",
+        "The certificate that this member presents when it connects to another member"),
     (Supported, "peer-skip-client-san-verification=false",
-        "The certificate of a member that calls need not be valid for the host of its URL"),
+        "Accepts the certificate of a connecting member even if it is not valid for the host of its peer URL"),
     (Supported, "auto-tls=false peer-auto-tls=false self-signed-cert-validity=1",
-        "Self-signed certificates, unless others are given. They encrypt, but identify nobody"),
+        "Generates self-signed certificates, unless certificate files are given. They encrypt the traffic, but do not \
+         prove anyone's identity"),
     (Supported, "tls-min-version=TLS1.2 tls-max-version=TLS1.3 cipher-suites",
-        "Of the listed suites of TLS 1.2, Ios has those with ECDHE and either GCM or ChaCha20"),
+        "For TLS 1.2, Ios supports only the cipher suites with ECDHE and either GCM or ChaCha20"),
     (Supported, "enable-grpc-gateway=true", "With `false`, HTTP serves only health checks, metrics and the version"),
-    (Supported, "cors=*", "Pages of the listed origins may use the member. Unlike in etcd, `*` lets no other site in"),
-    (Supported, "host-whitelist=*", "HTTP requests without TLS must address one of these hosts"),
-    (Supported, "bcrypt-cost=10", "For the hashes of new passwords; at most 14. As in etcd, less than 4 means 10"),
+    (Supported, "cors=*",
+        "Web pages from the listed origins may send requests to the member. Unlike in etcd, `*` allows no other origin"),
+    (Supported, "host-whitelist=*", "HTTP requests without TLS must name one of these hosts in their `Host` header"),
+    (Supported, "bcrypt-cost=10",
+        "The cost for hashing new passwords, at most 14. As in etcd, a value below 4 means 10"),
     (Supported, "auth-token-ttl=0",
-        "In seconds, from 2 to a day. A login stores it for the cluster, like `ios auth token-ttl`; 0 leaves that"),
+        "The lifetime of a token in seconds, from 2 seconds to one day. The next login stores the value for the whole \
+         cluster, like `ios auth token-ttl`. With 0, the stored value is kept"),
     (Supported, "auth-token=simple",
-        "With `jwt`, a token ends `ttl` after the login, at most a day. It is no JWT, and no JWT is accepted"),
+        "With `jwt`, a token expires `ttl` after the login, and after one day at most. Ios still issues its own \
+         tokens, which are not JWTs, and it accepts no JWT"),
     (Supported, "heartbeat-interval=100 election-timeout=1000", "In milliseconds"),
     (Supported, "quota-backend-bytes=0",
-        "It can only lower the quota, which follows from memory and disk. It also bounds the history, by compaction"),
+        "Ios derives its quota from the available memory and disk space, and this flag can only lower that quota. The \
+         flag also limits the history, which is compacted to fit"),
     (Supported, "auto-compaction-mode=periodic auto-compaction-retention=0",
-        "Ios also compacts when the history does not fit into its memory"),
+        "As in etcd. In addition, Ios compacts the history when it does not fit into memory"),
     (Supported, "max-request-bytes=1572864 max-txn-ops=128",
-        "The limits of a request that writes, and of a transaction. They are lowered, with a warning, to 10 MiB or \
-        what memory allows, and to 10000. A request may always have 1 KiB"),
+        "The maximum size of a write request, and the maximum number of operations in a transaction. Ios lowers the \
+         size to 10 MiB or to what its memory allows, and the number to 10000, with a warning. The size limit is \
+         never below 1 KiB"),
     (Supported, "max-concurrent-streams=4294967295",
-        "For each HTTP/2 connection, at most 65536. JSON clients do not share one limit, so none can block the others"),
-    (Supported, "max-learners=1", "For `member add --learner`. At most 8 members can be joining at a time"),
-    (Supported, "watch-progress-notify-interval=10m", "For watches that ask for notifications"),
-    (Supported, "log-level=info warning-unary-request-duration=300ms", "Slower requests are logged"),
+        "The limit for each HTTP/2 connection, at most 65536. JSON clients do not share a common limit, so one client \
+         cannot block the others"),
+    (Supported, "max-learners=1",
+        "The limit for `etcdctl member add --learner`. At most 8 members can be joining at a time"),
+    (Supported, "watch-progress-notify-interval=10m", "The interval for watches that request progress notifications"),
+    (Supported, "log-level=info warning-unary-request-duration=300ms",
+        "The log level, and the duration above which a request is logged as slow"),
     (Supported, "log-format=json log-outputs=default",
-        "JSON has `level`, `ts`, `caller` and `msg`. `default` and `systemd/journal` mean `stderr`"),
+        "A JSON log line has the fields `level`, `ts`, `caller` and `msg`. The outputs `default` and \
+         `systemd/journal` mean `stderr`"),
     (Supported, "enable-log-rotation=false log-rotation-config-json",
-        "By `maxsize`, `maxbackups` and `maxage`. Old files are not compressed"),
-    (Supported, "unsafe-no-fsync=false", "Acknowledged writes do not survive a power loss"),
-    (Supported, "help=false h=false version=false", "Print and exit"),
+        "Log rotation supports `maxsize`, `maxbackups` and `maxage`. Old files are not compressed"),
+    (Supported, "unsafe-no-fsync=false", "Turns off fsync, so acknowledged writes do not survive a power loss"),
+    (Supported, "help=false h=false version=false", "Prints the help or the version, and exits"),
 
     (Ignored, "enable-v2=false enable-v2v3", "Ios serves only version 3 of the API, so requests to `/v2` fail"),
     (Ignored, "client-cert-file client-key-file", "A member never connects to its own client URLs"),
     (Ignored, "snapshot-count snapshot-catchup-entries max-snapshots max-wals",
-        "Ios takes snapshots and trims its log by their sizes"),
+        "Ios decides by size when to take a snapshot and when to trim its log"),
     (Ignored, "backend-batch-interval backend-batch-limit backend-bbolt-freelist-type memory-mlock=false \
         bootstrap-defrag-threshold-megabytes stop-grpc-service-on-defrag=false txn-mode-write-with-shared-buffer=true \
         compaction-batch-limit compaction-sleep-interval", "Ios has no bbolt database"),
     (Ignored, "initial-corrupt-check=false corrupt-check-time compact-hash-check-enabled=false \
-        compact-hash-check-time", "Ios always checks its files, and compares the states of members"),
+        compact-hash-check-time", "Ios always checks its files for corruption, and compares the data of the members"),
     (Ignored, "enable-lease-checkpoint=false enable-lease-checkpoint-persist=false",
-        "Leases always keep their remaining time"),
-    (Ignored, "feature-gates downgrade-check-time", "This tunes parts of etcd that Ios does not have"),
+        "Leases always keep their remaining time across restarts and leader changes"),
+    (Ignored, "feature-gates downgrade-check-time", "Ios has neither feature gates nor the downgrade check of etcd"),
     (Ignored, "pre-vote=true initial-election-tick-advance=true", "Elections always begin with a pre-vote"),
-    (Ignored, "strict-reconfig-check=true", "A new member changes no quorum until it has caught up"),
+    (Ignored, "strict-reconfig-check=true", "A new member never counts towards a quorum until it has caught up"),
     (Ignored, "grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout \
         raft-read-timeout raft-write-timeout socket-reuse-address=false socket-reuse-port=false",
         "Ios has its own limits and socket options for connections"),
-    (Ignored, "logger warning-apply-duration", "Ios has one logger, and its own limit for slow steps"),
+    (Ignored, "logger warning-apply-duration",
+        "Ios has only one logger, and has its own threshold for logging slow operations"),
     (Ignored, "metrics enable-pprof=false enable-distributed-tracing=false distributed-tracing-address \
         distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate",
-        "Ios always has all its metrics, and has neither profiles nor traces; see `ios top`"),
+        "Ios always exports all its metrics, and supports neither profiling nor tracing. To find busy clients and \
+         keys, use `ios top`"),
     (Ignored, "v2-deprecation proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout \
         proxy-read-timeout discovery-fallback discovery-dial-timeout discovery-request-timeout \
         discovery-keepalive-time discovery-keepalive-timeout discovery-proxy discovery-srv-name discovery-cacert \
         discovery-cert discovery-key discovery-user discovery-password discovery-insecure-transport=true \
-        discovery-insecure-skip-tls-verify=false", "This tunes a feature that is off"),
+        discovery-insecure-skip-tls-verify=false", "Ios does not support the v2 API, the v2 proxy or discovery"),
 
     (Rejected, "discovery discovery-srv discovery-token discovery-endpoints",
         "List the members in `--initial-cluster`"),
@@ -135,14 +158,15 @@ impl Flag {
 
 /// The text of `--help`. Each flag is at the start of a line, because test libraries search for it there.
 pub fn help() -> String {
-    let mut text = "Run a member of Ios with the flags, ETCD_* variables or configuration file of etcd\n\n\
-                    Usage: etcd [FLAGS]\n       ios etcd [FLAGS]\n"
+    let mut text = "Run a member of Ios with etcd's flags, ETCD_* variables or configuration file\n\n\
+                    Usage: etcd [FLAGS]\n       ios etcd [FLAGS]\n\n\
+                    The commands of Ios also work under the name etcd, as in: etcd doctor --endpoints HOST:PORT\n"
         .to_owned();
     for rows in TABLE.chunk_by(|first, second| first.0 == second.0) {
         text += match rows[0].0 {
-            Supported => "\nHonoured:\n",
-            Ignored => "\nNeedless, and without effect:\n",
-            Rejected => "\nRefused, except with the value shown:\n",
+            Supported => "\nSupported:\n",
+            Ignored => "\nAccepted, but without effect:\n",
+            Rejected => "\nRejected, unless they have the value shown:\n",
         };
         for (_, flags, description) in rows {
             text.extend(flags.split(' ').map(|flag| format!("  --{flag}\n")));

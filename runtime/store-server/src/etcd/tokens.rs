@@ -54,12 +54,13 @@ impl Flags {
     /// Returns a warning if the tokens differ from those that the flags request.
     pub(super) fn token_warning(&self) -> Option<ConfigError> {
         match (self.token_ttl().ok()??, self.wanted_token_ttl().ok()??) {
-            (TokenTtl::Fixed(ttl, _), _) => {
-                Some(self.error(
-                    FLAG,
-                    format!("tokens are not JWT. Each ends {ttl} after its login, or when priv-key changes"),
-                ))
-            }
+            (TokenTtl::Fixed(ttl, _), _) => Some(self.error(
+                FLAG,
+                format!(
+                    "Ios issues its own tokens, which are not JWTs. A token expires {ttl} after the login, or \
+                        when priv-key changes"
+                ),
+            )),
             (ttl, wanted) => {
                 (ttl != wanted).then(|| self.error("auth-token-ttl", format!("changed to {}", ttl.duration())))
             }

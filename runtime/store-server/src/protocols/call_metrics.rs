@@ -82,21 +82,21 @@ pub(super) fn metrics(calls: &CallCounts) -> Registry {
     };
     by_method("grpc_server_msg_received_total", "Messages from etcd clients", |counts| counts.received_messages);
     by_method("grpc_server_msg_sent_total", "Messages to etcd clients", |counts| counts.sent_messages);
-    let help = "Started calls of etcd clients, over gRPC or JSON. A method is listed once it has been called";
+    let help = "Calls that etcd clients have started, over gRPC or JSON. A method is listed once it has been called";
     by_method("grpc_server_started_total", help, |counts| counts.started);
     let help = "Completed calls of etcd clients. A call with an oversized or broken gRPC frame counts as `Canceled`";
     registry.add("grpc_server_handled_total", help, LabeledSeries(handled));
-    let help = "Time from the start of a call to its end, without the time to encode and send the last reply. \
-                `Lock` and `Campaign` are left out, because they wait for other clients";
+    let help = "Time from the start of a call to its end, without the time to encode and send the last response. \
+        `Lock` and `Campaign` are excluded, because they wait for other clients";
     registry.add("grpc_server_handling_seconds", help, LabeledSeries(durations));
     let watch = calls.methods().find(|(path, _)| *path == "/etcdserverpb.Watch/Watch");
     let streams = watch.map_or(0, |(_, counts)| counts.started - counts.ended.iter().sum::<u64>());
-    let help = "Open calls of the method `Watch`. Each may carry many watches";
+    let help = "Open `Watch` streams. Each stream can carry many watches";
     registry.add("etcd_debugging_mvcc_watch_stream_total", help, ConstGauge::new(streams));
 
     let counter = |name, count: u64, help| registry.add(name, help, ConstCounter::new(count));
-    let help =
-        "Writes and transactions of etcd clients that failed by timeout, cancellation, overload or lack of a leader";
+    let help = "Writes and transactions of etcd clients that failed because of a timeout, a cancellation, overload \
+        or a missing leader";
     counter("etcd_server_proposals_failed_total", calls.failed_writes, help);
     counter(
         "etcd_network_client_grpc_received_bytes_total",
@@ -156,7 +156,7 @@ fn add_request_durations(registry: &Registry, calls: &CallCounts) {
     }
     let help = "Like `grpc_server_handling_seconds`, for the requests of keys, leases, alarms and users";
     registry.add("etcd_server_request_duration_seconds", help, LabeledSeries(series));
-    let help = "Time of the calls of `Range`. Unlike in etcd, it includes the wait for the leader's confirmation";
+    let help = "Duration of `Range` calls. Unlike in etcd, it includes the wait for the leader's confirmation";
     registry.declare_labeled("etcd_server_range_duration_seconds", help, "success", by_success(calls.method(RANGE)));
 }
 
@@ -186,18 +186,18 @@ fn add_maintenance(registry: &Registry, calls: &CallCounts) {
         ("etcd_mvcc_hash_rev_duration_seconds", "HashKV"),
     ] {
         let durations = &calls.method(&format!("/etcdserverpb.Maintenance/{method}")).success_durations;
-        registry.add(name, &format!("Time of the successful calls of `{method}`"), Latency(durations.clone()));
+        registry.add(name, &format!("Duration of successful `{method}` calls"), Latency(durations.clone()));
     }
     let help = "Always 0: `Defragment` has nothing to do in Ios, and never blocks the member";
     registry.add("etcd_disk_defrag_inflight", help, ConstGauge::new(0_u64));
 
     let promotions = calls.method("/etcdserverpb.Cluster/MemberPromote").ended;
-    let help = "Counts the successful calls of `MemberPromote` at this member. In etcd, the leader counts them";
+    let help = "Successful `MemberPromote` calls at this member. In etcd, the leader counts them";
     registry.add("etcd_server_learner_promote_successes", help, ConstGauge::new(promotions[0]));
     // `FailedPrecondition`, which means that a learner is not ready, is listed even at zero.
     let failures = STATUS_CODE_NAMES.into_iter().zip(promotions).skip(1);
     let failures = failures.filter(|(code, count)| *code == "FailedPrecondition" || *count > 0);
-    let help = "Counts the failed calls of `MemberPromote` at this member. The reason is their status code";
+    let help = "Failed `MemberPromote` calls at this member. The label `reason` is the status code";
     let series = failures.map(|(code, count)| (code, ConstGauge::new(count)));
     registry.declare_labeled("etcd_server_learner_promote_failures", help, "Reason", series);
 }

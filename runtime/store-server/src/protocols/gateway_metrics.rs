@@ -61,7 +61,8 @@ impl GatewayMetrics {
             ),
             rejections: metrics.declare(
                 REJECTIONS_METRIC,
-                "Calls and watches of etcd clients that failed because of a limit. Most label values name a setting",
+                "Calls and watches of etcd clients that failed because of a limit. Most label values are the name of \
+                 the setting for that limit",
                 Family::default(),
             ),
         }

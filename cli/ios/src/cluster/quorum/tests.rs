@@ -53,11 +53,11 @@ fn a_distant_copy_costs_nothing_and_is_behind() {
     );
     assert_eq!(to_json(&cluster)["writes"][0]["takes_ns"], json!({ "west": 2_200_000, "east": 62_200_000 }));
     cluster.lags = (4..7).map(|id| (NodeId(id), Nanos::secs(id.into()))).collect();
-    cluster.down.insert(NodeId(3), "it does not answer");
+    cluster.down.insert(NodeId(3), "it does not respond");
     assert_report(
         &cluster,
         expect![[r#"
-            n3 counts as failed: it does not answer
+            n3 counts as failed: it does not respond
             IF THIS FAILS              THE CLUSTER    ACKNOWLEDGED WRITES
             1 more member, such as n1  stops          the latest may be lost
             zone east                  keeps running  are safe

@@ -323,6 +323,24 @@ fn a_restored_state_is_rejected_with_the_flags_of_a_joiner() {
 }
 
 #[test]
+fn printed_commands_can_be_run_if_the_binary_is_installed_only_as_etcd() {
+    let hosts = Hosts::new();
+    std::os::unix::fs::symlink(IOS, hosts.path("etcd")).unwrap();
+    let run = |line: &str| {
+        let mut shell = Command::new("/bin/sh");
+        clean_environment(&mut shell);
+        exit_code_and_output(shell.args(["-c", line]).env("PATH", hosts.root.path()).current_dir(&hosts.root))
+    };
+    let (code, text) = run("etcd --frobnicate");
+    assert!(code == 2 && !text.contains("`ios "), "{text}");
+    assert_eq!(run(quoted_command(&text, "--help")).0, 0);
+
+    let (code, text) = run(&format!("etcd doctor --timeout 200ms --endpoints {}", hosts.plaintext_address(0)));
+    assert!(code == 6 && !text.contains("`ios "), "{text}");
+    assert_eq!(run(quoted_command(&text, "recover --help")).0, 0);
+}
+
+#[test]
 fn certificate_verification_flags_are_rejected_without_tls() {
     let peer_flags = ["client-cert-auth", "cert-allowed-cn a", "cert-allowed-hostname a", "crl-file a"];
     let peer_flags = peer_flags.map(|flag| format!("peer-{flag} --listen-peer-urls http://0.0.0.0:2380"));

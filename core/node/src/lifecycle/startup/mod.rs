@@ -107,7 +107,7 @@ pub enum StartRejection {
     Empty,
     #[error("holds the data of a member already")]
     Occupied,
-    #[error("holds a restored state, which begins a new cluster")]
+    #[error("holds a restored backup, which can only start a new cluster")]
     Backup,
     /// `--force-new-cluster` has had no effect, and the directory may be a copy that must not join its original.
     #[error("belongs to a member with another peer address, and no new cluster was forced")]
@@ -121,7 +121,7 @@ pub enum MemberListRejection {
     UnknownMember,
     #[error("it must keep this member, and at least {0} of the members that the backup was restored for")]
     TooFew(usize),
-    #[error("the remaining members cannot form a cluster with their roles")]
+    #[error("the remaining members cannot form a cluster with their configured roles")]
     InvalidRoles,
 }
 

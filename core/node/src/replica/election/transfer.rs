@@ -195,7 +195,7 @@ impl Replica {
         let new_leader = self.member.other_leader();
         let result = match self.member.paxos.role() {
             Role::Leader(leader) if leader.view == view => {
-                Err(Rejection::NoTransfer("requests under way did not finish in time".to_string()))
+                Err(Rejection::NoTransfer("the requests in progress did not finish in time".to_string()))
             }
             Role::Leader(_) => Err(Rejection::NoTransfer("the successor did not take over".to_string())),
             Role::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
@@ -298,7 +298,7 @@ fn choose_successor(
     let Some(leader) = member.paxos.leader() else { return Err(member.not_leader_rejection()) };
     let reject = |reason: String| Err(Rejection::NoTransfer(reason));
     if let Some(next) = leader.successor {
-        return reject(format!("a transfer to {next} is under way"));
+        return reject(format!("a transfer to {next} is already in progress"));
     }
     if !member.paxos.has_recovered() {
         return reject("the leader has only just been elected".to_string());

@@ -42,7 +42,7 @@ use alloc::{
     string::{String, ToString},
 };
 
-const CHANGE_IN_PROGRESS: &str = "another change is under way";
+const CHANGE_IN_PROGRESS: &str = "another change is in progress";
 const LEADER_IS_CHANGING: &str = "the leader is changing";
 
 impl Forwards {
@@ -217,7 +217,7 @@ fn check_voters(
     let quorums = changed.quorums();
     let has_quorums = |nodes| quorums.has_both_quorums(nodes);
     if !has_quorums(live) {
-        return Err(format!("only {live} answer, and the new quorums would need more members"));
+        return Err(format!("only {live} respond, and the new quorums would need more members"));
     }
     let lagging = live.intersection(quorums.voters()).difference(new_voters).without(member.id);
     let lagging: NodeSet = lagging.iter().filter(|id| is_lagging(member, leader, *id)).collect();
@@ -227,7 +227,8 @@ fn check_voters(
     }
     match new_voters.iter().find(|id| !force && !has_quorums(live.without(*id))) {
         Some(id) => Err(format!(
-            "only {live} answer, so the cluster would stop if the new disk of {id} failed; --force accepts that"
+            "only {live} respond, so the cluster would stop if the new disk of {id} failed; pass --force to continue \
+             anyway"
         )),
         None => Ok(()),
     }

@@ -133,7 +133,7 @@ impl Peers {
             Ok(()) => {
                 self.send_handshake(number, follow_up);
                 self.link_up(now, number, peer, inputs);
-                self.reachability.record_failure(now, peer, "the member answers, but has sent no Hello");
+                self.reachability.record_failure(now, peer, "the member responds, but has not completed the handshake");
             }
             Err(reason) => self.close(now, number, &reason, inputs),
         }

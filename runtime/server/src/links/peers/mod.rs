@@ -196,7 +196,8 @@ impl Peers {
         now: Time,
     ) -> Self {
         let help = "Messages to other members that were dropped because a send queue was full";
-        let tls_help = "Connections between members that TLS has refused or ended. The log has the reason";
+        let tls_help =
+            "Connections between members that were rejected or closed because of a TLS error. The log shows the reason";
         let mut peers = Self {
             own_id,
             configured_addresses: addresses.clone(),
@@ -498,7 +499,12 @@ impl Peers {
                 let ranks =
                     unidentified.iter().map(|(host, deadline, number)| (Reverse(count(host)), deadline, number));
                 let (.., &oldest) = ranks.min().expect("the list is not empty");
-                self.close(now, oldest, "it sent no Hello, and too many others connected", inputs);
+                self.close(
+                    now,
+                    oldest,
+                    "it has not started the handshake, and too many other connections are waiting",
+                    inputs,
+                );
             }
             let state = LinkState::Unidentified { deadline: now + HELLO_TIMEOUT };
             if let Err(error) = self.register_socket(pipe, address, state, None, registry)
@@ -628,7 +634,7 @@ impl Peers {
         socket.is_ready = false;
         match socket.state {
             LinkState::Dialing { target: DialTarget::Member(peer), .. } if self.links.contains_key(&peer) => {
-                return self.close(now, number, "the peer has connected meanwhile", inputs);
+                return self.close(now, number, "the peer has connected to this member in the meantime", inputs);
             }
             LinkState::Dialing { target, deadline, stage } => match socket.stream.pipe.finish_connect() {
                 Ok(true) if stage == DialStage::Connecting || now < deadline => {
@@ -642,7 +648,7 @@ impl Peers {
                 Ok(true) if stage == DialStage::Handshaking => {
                     return self.close(now, number, "the TLS handshake takes too long", inputs);
                 }
-                Ok(true) => return self.close(now, number, "the port is open, but no member answers", inputs),
+                Ok(true) => return self.close(now, number, "the port is open, but no member responds", inputs),
                 Ok(false) if now < deadline => return,
                 Ok(false) => {
                     self.close(now, number, "no answer", inputs);
@@ -653,9 +659,9 @@ impl Peers {
             },
             LinkState::Unidentified { deadline } if now >= deadline => {
                 let reason = if socket.hello.is_some() {
-                    "its member is connected already, or is of another cluster"
+                    "its member is already connected, or belongs to another cluster"
                 } else {
-                    "it sent no Hello in time"
+                    "it did not start the handshake in time"
                 };
                 return self.close(now, number, reason, inputs);
             }
@@ -724,7 +730,8 @@ impl Peers {
             && let Some(is_https) = self.dialer.probe(*target).and_then(|peer| peer.is_https)
             && is_https != stream.pipe.tls().is_some()
         {
-            let describe_failure = || format!("{address}: only one of its URL and this member's asks for TLS");
+            let describe_failure =
+                || format!("{address}: one of the two members uses TLS for peers, and the other does not");
             self.handshakes.tls_failure.get_or_insert_with(describe_failure);
         }
     }
@@ -760,7 +767,7 @@ impl Peers {
             return Ok(());
         }
         if self.handshakes.is_isolated || socket.is_admitted == Some(false) {
-            return Err("it may not have a link".to_owned());
+            return Err("it is not allowed to connect".to_owned());
         }
         if event.as_cluster_query() == Some(&ClusterQueryMessage::MembershipRequest) {
             self.membership_requests.insert(number);
@@ -770,7 +777,9 @@ impl Peers {
             (LinkState::Up { peer }, None) => peer,
             (LinkState::Up { peer }, Some(node)) if node == peer => peer,
             (LinkState::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
-            (LinkState::Dialing { .. }, _) => return Err("it sent a message before this member's Hello".to_owned()),
+            (LinkState::Dialing { .. }, _) => {
+                return Err("it sent a message before the handshake was complete".to_owned());
+            }
             (_, Some(node)) if !self.has_capacity_for(node) => {
                 return Err(format!("it claims to be {node}, and {NON_MEMBERS_MAX} other learners are connected"));
             }
@@ -793,7 +802,7 @@ impl Peers {
             // A newcomer does not know that it waits for the core's decision, so ignore the messages that it sends
             // meanwhile.
             (_, None) if has_hello => return Ok(()),
-            (_, None) => return Err("its first message is not a Hello".to_owned()),
+            (_, None) => return Err("its first message is not a handshake".to_owned()),
         };
         if let Some(ClusterQueryMessage::Hints(hints)) = event.as_cluster_query() {
             self.receive_hints(number, from, hints);

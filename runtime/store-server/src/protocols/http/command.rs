@@ -116,7 +116,10 @@ pub(super) fn respond(outcome: &Outcome, reply_format: &ReplyFormat) -> Response
         }
         Outcome::Unknown { reason } => Response::text(
             504,
-            format!("outcome unknown: {reason}. It may have been done or may still be done, at most once"),
+            format!(
+                "outcome unknown: {reason}. The request may have taken effect, or may still take effect, but at \
+                most once"
+            ),
         ),
     }
 }

@@ -107,9 +107,10 @@ fn check_scope(scope: Scope) -> Result<(), Response> {
     match scope {
         Scope::Full => Ok(()),
         Scope::OverLimit => Err(Response::text(503, "not done: too many clients are connected; try again")),
-        Scope::Monitoring => {
-            Err(Response::text(403, "this address serves only health checks and metrics; use the `client` address"))
-        }
+        Scope::Monitoring => Err(Response::text(
+            403,
+            "this address serves only health checks and metrics; use the member's client address",
+        )),
     }
 }
 

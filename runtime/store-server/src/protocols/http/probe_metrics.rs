@@ -19,8 +19,10 @@ pub(crate) struct ProbeMetrics {
 impl ProbeMetrics {
     pub(crate) fn new(registry: &Registry) -> Self {
         let metrics = Self {
-            health_successes: registry.gauge("etcd_server_health_success", "Counts the healthy responses to `/health`"),
-            health_failures: registry.gauge("etcd_server_health_failures", "Counts the other responses to `/health`"),
+            health_successes: registry
+                .gauge("etcd_server_health_success", "Responses to `/health` that reported a healthy member"),
+            health_failures: registry
+                .gauge("etcd_server_health_failures", "Responses to `/health` that reported a failure"),
             last_results: registry.declare(
                 "etcd_server_healthcheck",
                 "1 if this check of `/livez` or `/readyz` passed when it last ran. A check is listed once it has run",

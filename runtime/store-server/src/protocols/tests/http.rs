@@ -209,7 +209,7 @@ fn readiness_reports_the_failed_check() {
     check(|fixture| fixture.status.role = ReportedRole::Learner, "[-]running failed: the node is learner\n");
     check(
         |fixture| fixture.behind_for = Nanos::secs(3),
-        "[-]caught-up failed: it has been too far behind to answer reads for 3s\n",
+        "[-]caught-up failed: it has been too far behind to serve reads for 3s\n",
     );
     check(|fixture| fixture.lag = None, "[-]caught-up failed: it is behind, and waits for a snapshot\n");
     check(
