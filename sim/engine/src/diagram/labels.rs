@@ -24,7 +24,7 @@ pub fn node_event_label(node_event: &NodeEvent) -> Label {
     let (name, rank, view, index) = match node_event {
         NodeEvent::Leading { view, recovered } => ("leads", 1, Some(*view), Some(*recovered)),
         NodeEvent::SteppedDown { view, .. } => ("steps down", 1, Some(*view), None),
-        NodeEvent::Candidate { view } => ("stands", 1, Some(*view), None),
+        NodeEvent::Candidate { view } => ("campaigns", 1, Some(*view), None),
         NodeEvent::Installed { index, .. } => ("installs", 1, None, Some(*index)),
         NodeEvent::Entered { epoch, first } => ("enters", 1, Some(View::first_of(*epoch)), Some(*first)),
         NodeEvent::StateDiffers { index, .. } => ("differs", 1, None, Some(*index)),
@@ -62,7 +62,7 @@ pub fn node_event_label(node_event: &NodeEvent) -> Label {
 pub fn client_event_label(event: &ClientEvent) -> Option<Label> {
     let (name, rank, text) = match event {
         ClientEvent::Retried { operation, attempt } => ("retries", 2, format!("operation {operation}, try {attempt}")),
-        ClientEvent::TimedOut { .. } => ("no answer", 2, "an attempt has timed out".to_string()),
+        ClientEvent::TimedOut { .. } => ("times out", 2, "an attempt has timed out".to_string()),
         ClientEvent::GaveUpSession { session, expired } => {
             ("session over", 1, format!("{session}{}", if *expired { " has expired" } else { "" }))
         }

@@ -806,7 +806,7 @@ const MARKS = {
   "cut short": "bad",
   unsynced: "bad",
   leads: "election",
-  stands: "election",
+  campaigns: "election",
   "steps down": "election",
   promises: "election",
   "pre-vote": "election",
@@ -823,7 +823,7 @@ const MARKS = {
   healed: "good",
   clock: "pause",
   retries: "client",
-  "no answer": "client",
+  "times out": "client",
 };
 
 function drawMarks(rank) {

@@ -110,7 +110,7 @@ async function dropMessage({ from, to, kind, index, nth, sent }) {
   const isDropped = (message) =>
     message.from === from && message.to === to && message.sent === sent && message.ends[0].how === "lost";
   if ((await add(`set drop ${laneName(from)}>${laneName(to)} ${which}`, sent)) && !data.messages.some(isDropped)) {
-    say("The new line drops a different message of the same kind. Change the number after nth=, or click Undo.", "warning");
+    say("The new line drops a different message of this kind. Change its nth=, or click Undo.", "warning");
   }
 }
 
@@ -132,8 +132,8 @@ function setUpActions() {
     const action = (text, title, className, change) => {
       Object.assign(button(text, row, "action", change), { title, className });
     };
-    action("Crash", "Kill the process. Written data is kept", "ifup", () => addFault(`crash ${row.id} process`));
-    action("Cut power", "Turn off the machine. Unsynced data may be lost", "ifup", () => addFault(`crash ${row.id} power`));
+    action("Crash", "Kill the process. Written data stays", "ifup", () => addFault(`crash ${row.id} process`));
+    action("Cut power", "Unsynced data may be lost", "ifup", () => addFault(`crash ${row.id} power`));
     action("Restart", "Start the member again from its disk", "ifdown", () => addAtMoment(`restart ${row.id}`));
     action("Wipe", "Erase the member's disk", "", () => addAtMoment(`wipe ${row.id}`));
   }
@@ -147,7 +147,7 @@ function setUpActions() {
 
 async function shrink() {
   clearTimeout(typing);
-  const small = await post("shrink", "Shrinking: searching for the smallest scenario that fails in the same way…");
+  const small = await post("shrink", "Shrinking: searching for the smallest scenario with this failure…");
   if (!small) return;
   const more = small.is_finished ? "" : " Click Shrink again to continue.";
   const [before, after] = small.lines;

@@ -399,7 +399,11 @@ fn detects_out_of_order_execution_and_state_divergence() {
         // After a restart a member executes everything again.
         test.opens(N0, view(1, N0), 2);
         test.applies(N0, 1, 1, Nanos::ZERO, 7);
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Application, "elsewhere") }
+        if valid {
+            test.assert_ok()
+        } else {
+            test.assert_violation(Oracle::Application, "but an earlier execution had")
+        }
     }
 }
 
