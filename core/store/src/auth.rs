@@ -245,7 +245,7 @@ pub enum AuthError {
     BuiltInRole,
     #[error("a name has 1 to {} bytes, and no control characters", Caller::USER_MAX)]
     InvalidName,
-    #[error("the key of a permission must not be empty, and must be below its end")]
+    #[error("the key of a permission must not be empty, and must sort before the end of its range")]
     InvalidRange,
     /// The token does not exist, or the password has changed.
     #[error("the token or password is no longer valid")]
@@ -261,10 +261,10 @@ pub enum AuthError {
     #[error("this prefix has no quota; see `ios quota list`")]
     QuotaNotFound,
     /// The prefix of a new quota begins with the prefix of an existing quota, or the other way round.
-    #[error("one prefix with a quota must not begin with another; see `ios quota list`")]
+    #[error("prefixes with quotas must not be nested; see `ios quota list`")]
     NestedQuota,
     /// Limits cannot be set for `root`, because `root` must always be able to lift the limits of others.
-    #[error("root can have no limits, because it may have to lift those of others")]
+    #[error("the user root cannot have limits, because it must always be able to change the limits of other users")]
     RootHasNoLimits,
     #[error("the lifetime of tokens must be within 2s to 24h")]
     InvalidTokenTtl,

@@ -119,7 +119,7 @@ impl<S: Service> Node<S> {
     /// Checks a request for the member `to`, which the driver has not passed on.
     fn check_relay(&self, to: NodeId, request: &Admin) -> Result<(), Rejection> {
         if !request.can_be_relayed() {
-            return Err(Rejection::Invalid("snapshots and surveys are not relayed".to_string()));
+            return Err(Rejection::Invalid("snapshots and cluster-wide queries are not relayed".to_string()));
         }
         if to == self.config.node { Ok(()) } else { Err(Rejection::NotLeader { leader: None }) }
     }

@@ -103,7 +103,7 @@ pub enum ArchiveWriterError {
         revision = .0.revision
     )]
     Diverged(Point),
-    #[error("the cluster refuses to be followed: {0}")]
+    #[error("the cluster has rejected the request for its changes: {0}")]
     Rejected(ExecutionError),
     #[error("the reply of the cluster does not continue the archive")]
     InvalidReply,

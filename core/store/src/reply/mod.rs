@@ -262,7 +262,11 @@ pub enum ExecutionError {
 }
 
 pub(crate) fn describe_ambiguous_time([low, high]: &[Revision; 2], f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    write!(f, "that time is doubtful, because a clock was wrong; give a revision instead, near {low}")?;
+    write!(
+        f,
+        "that time cannot be mapped to a revision reliably, because a clock was wrong; give a revision instead, \
+        near {low}"
+    )?;
     if low == high { Ok(()) } else { write!(f, " or {high}") }
 }
 

@@ -510,8 +510,8 @@ fn tls_without_identity(report: &Report) -> Option<String> {
     let faults = [
         (
             has_anonymous_peers,
-            "it verifies no certificates of its peers, because it has no peer CA, so anyone who reaches it can act as a \
-             member",
+            "it verifies no certificates of its peers, because it has no peer CA, so anyone who reaches it can act as \
+             a member",
         ),
         (is_generated, "it uses a self-signed certificate for clients, so they cannot distinguish it from an impostor"),
     ];

@@ -59,7 +59,7 @@ pub(super) const TABLE: &[(FlagSupport, &str, &str)] = &[
         "For TLS 1.2, Ios supports only the cipher suites with ECDHE and either GCM or ChaCha20"),
     (Supported, "enable-grpc-gateway=true", "With `false`, HTTP serves only health checks, metrics and the version"),
     (Supported, "cors=*",
-        "Web pages from the listed origins may send requests to the member. Unlike in etcd, `*` allows no other origin"),
+        "Web pages from the listed origins may use the member. Unlike in etcd, `*` allows no other origin"),
     (Supported, "host-whitelist=*", "HTTP requests without TLS must name one of these hosts in their `Host` header"),
     (Supported, "bcrypt-cost=10",
         "The cost for hashing new passwords, at most 14. As in etcd, a value below 4 means 10"),
