@@ -46,13 +46,13 @@ use std::process::ExitCode;
 
 /// The warning that a debug build prints for commands whose speed matters.
 pub const UNOPTIMISED_WARNING: &str =
-    "this build is not optimised; for real load or measurements, build with `--release`";
+    "this is a debug build, which is slow; for real load or measurements, build with `--release`";
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     allocator::keep_free_memory();
     output::detect_terminals();
-    let result = match etcd::etcd_flags_if_invoked() {
+    let result = match etcd::etcd_flags_if_invoked(|name| Arguments::command().find_subcommand(name).is_some()) {
         Some(flags) => etcd::run(flags),
         None => run(Arguments::read()).map_err(connection::with_tls_hint),
     };
@@ -95,7 +95,9 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     match command {
         Command::Init(arguments) => serve::init(&global, &arguments),
         Command::Serve(serve) => serve::serve(&global, &serve),
-        Command::Etcd { .. } => Err(CommandError::new(Exit::Usage, "`etcd` must be the first word: ios etcd FLAGS")),
+        Command::Etcd { .. } => {
+            Err(CommandError::new(Exit::Usage, "`etcd` must be the first argument: ios etcd FLAGS"))
+        }
         Command::Dev(dev) => dev::run(&global, &dev),
         Command::Repl => repl::run(&global),
         Command::Status => status::run(&global),

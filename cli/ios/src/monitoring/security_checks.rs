@@ -13,7 +13,7 @@ use iosdb_admin::{
     security::{Check, Verdict, check_members},
 };
 use iosdb_client::Tls;
-use iosdb_config::{ClusterFile, MemberConfig};
+use iosdb_config::{ClusterFile, MemberConfig, shell_commands::with_runnable_commands};
 use iosdb_core::{Addresses, Membership, NodeId};
 use serde_json::{Value, json};
 
@@ -52,9 +52,9 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     } else {
         let row = |(id, (control, name, verdict)): &(Option<NodeId>, Check)| {
             let target = id.map_or("cluster".to_owned(), |id| id.to_string());
-            [&target, *control, *name, verdict.label_and_explanation().0, verdict.label_and_explanation().1]
-                .map(str::to_owned)
-                .to_vec()
+            let (label, explanation) = verdict.label_and_explanation();
+            let explanation = with_runnable_commands(explanation);
+            [target.as_str(), *control, *name, label, &*explanation].map(str::to_owned).to_vec()
         };
         print_bytes(
             format_table(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(checks.iter().map(row)))
@@ -85,15 +85,19 @@ fn add_unlisted_members(members: &mut Vec<MemberConfig>, membership: Membership)
 fn reservations_check(membership: Result<&Membership, &ClusterError>) -> Check {
     let verdict = membership.map(|membership| {
         let ids: Vec<_> = membership.reservations.keys().map(|id| id.0.to_string()).collect();
-        let explanation = format!("a reserved host may get all data; to cancel: ios member remove {}", ids.join(" "));
+        let explanation = format!(
+            "a reserved host can join and receive all data; to cancel the reservation: ios member remove {}",
+            ids.join(" ")
+        );
         Verdict::fail_if(!ids.is_empty(), explanation)
     });
     ("-", "no other host may join", verdict.unwrap_or_else(|error| Verdict::Unknown(error.to_string())))
 }
 
 fn authentication_check(global: &Global) -> Check {
-    let explanation = "every client may do everything; add root and your other users with `ios user add` (with the \
-        package, also those in ios.env and backup.env), then run `ios auth enable`";
+    let explanation = "authentication is off, so every client has full access; add root and your other users with \
+        `ios user add` (if you installed the package, also the users named in ios.env and backup.env), then run `ios \
+        auth enable`";
     let verdict =
         users::is_auth_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, explanation.to_owned()));
     ("-", "authentication is on", verdict.unwrap_or_else(|error| Verdict::Unknown(error.message)))

@@ -37,10 +37,10 @@ const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 64;
 
 #[derive(Args, Debug)]
 pub struct Ui {
-    /// Listen on this port of 127.0.0.1, for example for `ssh -L` [default: a free one]
+    /// Listen on this port of 127.0.0.1, for example to forward it with `ssh -L` [default: a free port]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
-    /// Only print the link. Otherwise $BROWSER opens it, or xdg-open on a desktop
+    /// Print the link without opening it. By default, the link is opened with $BROWSER, or with xdg-open on a desktop
     #[arg(long)]
     no_open: bool,
 }
@@ -67,7 +67,7 @@ pub fn run(global: &Global, options: &Ui, credentials: Option<Credentials>) -> R
     let listener = TcpListener::bind(address).map_err(to_error)?;
     let address = listener.local_addr().map_err(to_error)?;
     let mut link = LoginLink::new(address).map_err(to_error)?;
-    output::print_notice("The console runs with your rights until Ctrl-C. This link works once:");
+    output::print_notice("The console runs with your permissions until you press Ctrl-C. This link works once:");
     output::print_line(&link.url)?;
     if !options.no_open
         && let Err(error) = link.open_in_browser()
@@ -134,7 +134,7 @@ impl Console {
     fn serve(&self, socket: &TcpStream, unauthenticated: Arc<TcpStream>) -> io::Result<()> {
         let mut reader = BufReader::new(socket);
         let Some(request) = Request::read(&mut reader) else {
-            return respond_with_text(socket, 400, "this is no valid request");
+            return respond_with_text(socket, 400, "the request is not valid");
         };
         let path = request.target.split('?').next().unwrap_or_default();
         if request.is_cross_origin() {

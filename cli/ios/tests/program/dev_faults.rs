@@ -349,7 +349,7 @@ fn faults_variable_is_rejected_on_real_data_and_for_several_members() {
     let three_members = Cluster::prepare(3, "");
     fs::remove_dir_all(three_members.data(0)).unwrap();
     for (cluster, reason) in
-        [(&cluster, "may hold real data"), (&three_members, "not the bootstrap of a single member")]
+        [(&cluster, "may hold real data"), (&three_members, "not starting a new single-member cluster")]
     {
         let mut serve = cluster.command(&["serve", "--init", "--id", "0"]);
         serve.arg("--data");
@@ -391,6 +391,6 @@ fn faults_need_the_variable_and_the_test_marker_and_the_marker_persists() {
         }
         let body = br#"{"peerURLs": ["http://127.0.0.1:1"], "isLearner": true}"#;
         let rejection = send_request(member.parse().unwrap(), "POST /v3/cluster/member/add", "", body).body;
-        assert!(String::from_utf8_lossy(&rejection).contains("it keeps its members"), "{rejection:?}");
+        assert!(String::from_utf8_lossy(&rejection).contains("its members cannot be changed"), "{rejection:?}");
     }
 }
