@@ -367,6 +367,11 @@ impl Client {
     ) {
         let Some(tag) = self.pending_operation(request) else {
             context.ignore(IgnoredResponse::Unsolicited);
+            // The operation has probably timed out, but the rejection still shows that the member cannot reach a
+            // leader. A client whose timeouts are shorter than the member's would otherwise stay there forever.
+            if let Rejection::NotLeader { leader } | Rejection::Deposed { leader } = rejection {
+                self.switch_endpoint(context, endpoint, leader);
+            }
             return;
         };
         let operation = self.operations.get_mut(tag);
