@@ -30,6 +30,9 @@ use iosdb_core::{
 use iosdb_store::{Author, List, Operation, OperationReply, Reply, ReplySummary, archive::BackupRequest};
 use std::collections::BTreeMap;
 
+/// A member frees compacted changes because of their age only if it has more than this many bytes of them.
+const AGELESS_COMPACTED_BYTES: u64 = 1 << 20;
+
 pub type WriteKey = (SessionId, Sequence);
 
 #[derive(Debug)]
@@ -42,6 +45,8 @@ pub struct ModelCheck {
     pub executions: Vec<Execution>,
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
+    /// The cluster's revision when each member last loaded a snapshot, which has no compacted changes.
+    loaded_at: BTreeMap<NodeId, Revision>,
     /// Every capacity with which a member has started.
     announced_capacities: Vec<(NodeId, Capacity)>,
     pub owners: SessionOwners,
@@ -104,6 +109,7 @@ impl ModelCheck {
             writes: BTreeMap::new(),
             executions: Vec::new(),
             reads: BTreeMap::new(),
+            loaded_at: BTreeMap::new(),
             announced_capacities: Vec::new(),
             owners: SessionOwners::default(),
             restored_revision: None,
@@ -146,12 +152,28 @@ impl ModelCheck {
             Kind::Restored { index, model } => {
                 self.begin_from_backup(index, model, event.scenario.cluster.restored_leases())
             }
+            Kind::MemberStarting(id) => self.record_load(id),
             Kind::CapacityAnnounced { id, capacity } => self.announced_capacities.push((id, *capacity)),
             Kind::StepBegins { id, input, .. } => self.step_start = self.begin_model_step(event, id, input),
             Kind::Stepped { id, outputs, .. } => self.end_model_step(event, id, outputs)?,
             _ => {}
         }
         Ok(())
+    }
+
+    fn record_load(&mut self, id: NodeId) {
+        self.loaded_at.insert(id, self.model.state().revision);
+    }
+
+    /// Whether a member may have freed the changes after the compacted revision `at`. The documentation promises that a
+    /// compaction does not end a long read, unless the member loads a snapshot or much has been written meanwhile.
+    fn may_have_freed(&self, event: &Event<'_>, id: NodeId, at: Revision) -> bool {
+        let changes = self.model.changes_in(at, Revision(u64::MAX));
+        let bytes: u64 = changes.iter().map(|change| change.history_bytes()).sum();
+        let configurations = event.scenario.configurations().expect("the scenario has been checked");
+        self.loaded_at.get(&id).is_some_and(|loaded_at| at <= *loaded_at)
+            || bytes > event.scenario.cluster.size_limits.compacted_bytes.min(AGELESS_COMPACTED_BYTES)
+            || configurations.iter().any(|configuration| bytes > configuration.history_bytes())
     }
 
     /// Records the request, if any, that a member is about to process.
@@ -230,8 +252,12 @@ impl ModelCheck {
             self.record_admissibility(start.write, applied_range);
         }
         for output in outputs {
-            if let Output::Reply { connection, response } = output {
-                self.check_response(event, id, *connection, response, applied_range, start.leader_time)?;
+            match output {
+                Output::Event(NodeEvent::Installed { .. }) => self.record_load(id),
+                Output::Reply { connection, response } => {
+                    self.check_response(event, id, *connection, response, applied_range, start.leader_time)?;
+                }
+                _ => {}
             }
         }
         if applied_range.0 != applied_range.1
@@ -405,7 +431,7 @@ impl ModelCheck {
                         || reads_change_stream(request)
                         || self
                             .model
-                            .read_without_compacted_history(state, request)
+                            .read_without_compacted_history(state, request, |at| self.may_have_freed(event, id, at))
                             .is_some_and(|reply| reply == *payload)
                 };
                 let agrees =

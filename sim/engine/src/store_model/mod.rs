@@ -327,14 +327,20 @@ impl StoreModel {
     }
 
     /// Returns a second valid reply for a range read that continues an earlier page at a compacted revision, and `None`
-    /// for any other request. The member may have freed the history of that revision, and then replies as if the range
-    /// had no continuation.
-    pub fn read_without_compacted_history(&self, state: &State, request: &[u8]) -> Option<Vec<u8>> {
+    /// for any other request. A member that has freed the history of that revision replies as if the range had no
+    /// continuation. `may_be_freed` says for which revisions that is allowed.
+    pub fn read_without_compacted_history(
+        &self,
+        state: &State,
+        request: &[u8],
+        may_be_freed: impl Fn(Revision) -> bool,
+    ) -> Option<Vec<u8>> {
         let mut operations = List::new(request).items().collect::<Vec<_>>();
         let mut is_compacted = false;
         for operation in &mut operations {
             if let Operation::Range(range) = operation
                 && range.at < state.oldest
+                && may_be_freed(range.at)
             {
                 is_compacted |= range.continuation.take().is_some();
             }

@@ -53,6 +53,7 @@ impl RandomRequests<'_> {
         match self.random.below(12) {
             0..3 => self.exclusive_operation(),
             5 if self.one_in(2) => self.size_query(),
+            4 => self.next_page_after_compaction().unwrap_or_else(|| self.operations(1, 0, false)),
             3..6 => self.operations(1, 0, false),
             6 => [encode_list(&[Operation::AllowRewrites]), self.operations(2, 0, true)].concat(),
             7 => [encode_list(&[Operation::AllowLarge]), self.operations(1, 0, true)].concat(),
@@ -189,6 +190,18 @@ impl RandomRequests<'_> {
             }
         }
         range
+    }
+
+    /// Sometimes reads a revision that has just been compacted, as the next page of a long read does. Real pages follow
+    /// each other so quickly that a compaction hardly ever falls between two of them.
+    fn next_page_after_compaction(&mut self) -> Option<Vec<u8>> {
+        let is_compacted = self.state.oldest > Revision(2);
+        if !is_compacted || self.one_in(2) {
+            return None;
+        }
+        let at = Revision(self.state.oldest.0 - 1 - self.random.below(2));
+        let range = Range { at, continuation: Some(0), ..Range::new(self.keys()) };
+        Some(encode_list(&[Operation::Range(range)]))
     }
 
     fn size_query(&mut self) -> Vec<u8> {

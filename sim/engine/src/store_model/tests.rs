@@ -59,7 +59,10 @@ impl Comparison {
         let mut reply = Vec::new();
         if iosdb_store::check(request) == Ok(Access::Read) {
             self.store.query(request, &mut reply);
-            let expected = self.model.read(self.model.state(), request);
+            // The store has no compacted changes after a restart, or if its history is small.
+            let state = self.model.state();
+            let without_history = self.model.read_without_compacted_history(state, request, |_| true);
+            let expected = without_history.filter(|other| *other == reply).unwrap_or(self.model.read(state, request));
             assert_eq!(Reply::decode(&reply), Reply::decode(&expected), "{operations:?}");
         }
         let checked = self.store.check(Access::Write, request);
