@@ -98,12 +98,12 @@ impl FailureSaver {
         let saved = match failure.scenario.as_deref().and_then(|text| text.split_once('\n')) {
             Some((header, rest)) => {
                 let file = self.file(failure, "ios");
-                write(&file, &format!("{header}\n{comment}{rest}")).map(|()| {
+                write_atomically(&file, &format!("{header}\n{comment}{rest}")).map(|()| {
                     record.scenario = file.display().to_string();
                     record.replay = format!("sim replay {}", quote(&record.scenario));
                 })
             }
-            None => write(&self.file(failure, "txt"), &format!("{comment}{}\n", record.replay)),
+            None => write_atomically(&self.file(failure, "txt"), &format!("{comment}{}\n", record.replay)),
         };
         if let Err(error) = saved {
             let _ = writeln!(io::stderr(), "sim: {error}");
@@ -139,7 +139,7 @@ pub fn save_shrunk(file: &Path, failure: &FailedRun) -> Result<bool, String> {
     let Some(shrunk) = shrink(&failure.scenario, SHRINK_BUDGET_EVENTS, &mut workloads::new_world()) else {
         return Ok(false);
     };
-    write(file, &shrunk.scenario.with_explanation(&shrunk.explanation(&format!("seed {}", failure.seed))))?;
+    write_atomically(file, &shrunk.scenario.with_explanation(&shrunk.explanation(&format!("seed {}", failure.seed))))?;
     Ok(true)
 }
 

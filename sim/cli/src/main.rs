@@ -184,7 +184,7 @@ fn main() -> ExitCode {
         None => run_command::run(&cli.run),
     };
     ExitCode::from(result.unwrap_or_else(|error| {
-        eprintln!("sim: {error}");
+        print_diagnostic(&format!("sim: {error}\n"));
         EXIT_USAGE
     }))
 }
@@ -211,14 +211,30 @@ fn with_grouped_help(root: clap::Command) -> clap::Command {
 
 fn warn_if_unoptimized() {
     if cfg!(debug_assertions) {
-        eprintln!("sim: this may take a long time, because the build is not optimized.");
-        eprintln!("     An optimized build runs about 15 times as fast: cargo run --release -p sim -- ...");
+        print_diagnostic("sim: this may take a long time, because the build is not optimized.\n");
+        print_diagnostic("     An optimized build runs about 15 times as fast: cargo run --release -p sim -- ...\n");
     }
 }
 
 /// Prints text and ignores errors: standard output might be a closed pipe, which is not a failure of the run.
 fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
+}
+
+/// Prints a report. Unlike [`print()`], this fails on a full disk, because the report is often the only result.
+fn print_report(text: &str) -> Result<(), String> {
+    let mut stdout = std::io::stdout();
+    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            Err(format!("cannot print the report: {error}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Prints text on standard error. Unlike `eprint!`, this does not panic on a full disk.
+fn print_diagnostic(text: &str) {
+    let _ = std::io::stderr().write_all(text.as_bytes());
 }
 
 fn progress_bar(total: u64) -> ProgressBar {
@@ -344,6 +360,12 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
 fn require_passed(name: &str, report: &Summary) -> u8 {
     if report.verdict != Verdict::Ok {
         print(&format!("{name} has not passed: {}\n", report.describe_verdict()));
+    } else if !report.is_whole_sweep() {
+        print(&format!(
+            "{name} is only shard {} of a sweep. Combine the shards with `sim merge` first\n",
+            report.shard
+        ));
+        return EXIT_INCOMPLETE;
     }
     report.verdict.exit_code()
 }

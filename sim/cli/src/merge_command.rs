@@ -1,6 +1,6 @@
 //! `sim merge`: combines the reports of the shards of a sweep, and gives the verdict on the whole sweep.
 
-use crate::{print, report::Summary, run_command::duration};
+use crate::{print_report, report::Summary, run_command::duration};
 use clap::Args;
 use std::{
     fs,
@@ -33,8 +33,8 @@ pub fn run(args: &MergeArgs) -> Result<u8, String> {
     };
     let paths: Vec<String> = args.files.iter().map(|path| path.display().to_string()).collect();
     let merged = merged.ok_or_else(|| format!("there is no report in {}", paths.join(", ")))?;
-    print(&merged.json());
-    eprint!("{}{}", merged.heading(), merged.conclusion());
+    print_report(&merged.json())?;
+    crate::print_diagnostic(&format!("{}{}", merged.heading(), merged.conclusion()));
     Ok(merged.verdict.exit_code())
 }
 
@@ -91,7 +91,7 @@ fn reports_in(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(dir)? {
         files.push(entry?.path());
     }
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
+    files.retain(|file| file.is_file() && file.extension().is_some_and(|extension| extension == "json"));
     files.sort();
     Ok(files)
 }

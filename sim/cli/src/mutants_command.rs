@@ -147,7 +147,7 @@ fn run_trials(
 ) -> Result<bool, String> {
     let mut trials = Vec::new();
     let record = |_: &Spec, trial: Trial| {
-        eprintln!("{}", mutants::verdict(&trial));
+        crate::print_diagnostic(&format!("{}\n", mutants::verdict(&trial)));
         trials.push(trial);
         Ok(())
     };

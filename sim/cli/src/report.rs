@@ -151,7 +151,7 @@ pub enum Verdict {
     /// No seed has failed, but some have not run, or the checker could decide none of the histories.
     #[default]
     Incomplete,
-    /// No seed has failed, but the scenario file never did what it describes.
+    /// No seed has failed, but the runs never did what the scenario file or the options describe.
     Ineffective,
 }
 
@@ -461,17 +461,27 @@ impl Summary {
         lines
     }
 
-    /// Says why the runs of a scenario file have not tested what the file describes, if that is so.
+    /// Whether the report is for all seeds of its range, and not for one of several shards.
+    pub fn is_whole_sweep(&self) -> bool {
+        self.shard == "0/1"
+    }
+
+    /// Says why the runs have not tested what their options or their scenario file describe, if that is so.
     fn ineffective_scenario(&self) -> Option<String> {
+        if self.refinement == "only"
+            && self.is_whole_sweep()
+            && self.count(&check_counter_name(Oracle::Refinement)) == 0
+        {
+            return Some("no run was checked against the model, because the model covers none of these runs".into());
+        }
         let scenario = self.scenario.as_ref()?;
         if self.count(IDLE_RUNS) == self.clusters {
             return Some("in every run, a line had no effect; `sim explain FILE --seed N` shows which line".into());
         }
         // Another shard may reach what this one does not.
-        let is_whole_sweep = self.shard == "0/1";
         let unreached = scenario.reaches.iter().find(|name| !is_reached(std::slice::from_ref(self), name));
         unreached
-            .filter(|_| is_whole_sweep)
+            .filter(|_| self.is_whole_sweep())
             .map(|name| format!("no run reaches {name}, which the line `reaches` requires"))
     }
 

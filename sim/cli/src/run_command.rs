@@ -105,7 +105,7 @@ pub fn run(args: &RunArgs) -> Result<u8, String> {
 /// Chooses a random seed. Prints the seed before the run starts, so that even a run that hangs can be repeated.
 fn generate_seed() -> u64 {
     let seed = RandomState::new().hash_one(0) % RANDOM_SEEDS;
-    eprintln!("sim: using --seed {seed}");
+    crate::print_diagnostic(&format!("sim: using --seed {seed}\n"));
     seed
 }
 
@@ -202,9 +202,9 @@ fn run_many_seeds(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
         report_file: args.resume.as_deref(),
     };
     let (summary, signal) = sweep::run(&sweep, &settings, &args.failure_saver())?;
-    print(&if args.json { summary.json() } else { summary.text(args.verbose) });
+    crate::print_report(&if args.json { summary.json() } else { summary.text(args.verbose) })?;
     if args.json && summary.verdict != report::Verdict::Ok {
-        eprintln!("verdict {}", summary.describe_verdict());
+        crate::print_diagnostic(&format!("verdict {}\n", summary.describe_verdict()));
     }
     // The exit code of an interrupted sweep differs even after a violation, so that a scheduler starts it again.
     Ok(signal.map_or(summary.verdict.exit_code(), |number| EXIT_SIGNAL_BASE + number))

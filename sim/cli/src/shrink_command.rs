@@ -31,7 +31,7 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     }
     let shrunk = shrink(&scenario, args.budget, &mut workloads::new_world())
         .ok_or_else(|| format!("{name} violates nothing, so there is no failure to shrink"))?;
-    eprint!("{}", describe(&shrunk));
+    crate::print_diagnostic(&describe(&shrunk));
     // A comment in the shrunk scenario names the original file. The directory is left out, because it would mean
     // nothing to later readers.
     let origin = args
@@ -48,7 +48,7 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     for (oracle, scenario) in &shrunk.other_violations {
         let other_file = out.with_extension(format!("{oracle}.ios"));
         write(&other_file, &scenario.with_explanation(&format!("Found while {name} was shrunk.")))?;
-        eprintln!("saved as {}", other_file.display());
+        crate::print_diagnostic(&format!("saved as {}\n", other_file.display()));
     }
     Ok(())
 }

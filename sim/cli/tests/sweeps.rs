@@ -242,6 +242,21 @@ fn a_sweep_that_has_tested_nothing_does_not_pass() {
     sandbox.sweep("calm", "--profile calm --seeds 0..1500 --for 0s");
     sandbox.expect("failover calm", 2, "calm is not a sweep of --profile failover");
     sandbox.expect("mutants --check --dir .", 2, ". has no mutant to check");
+    sandbox.expect("--profile lifecycle --refinement only --seeds 0..1", 1, "no run was checked against the model");
+    sandbox.sweep("shard", "--scenario good.ios --seeds 0..2 --shard 0/2");
+    sandbox.expect("covers shard", 1, "shard is only shard 0/2");
+}
+
+#[test]
+fn a_report_that_cannot_be_written_is_an_error() {
+    let sandbox = Sandbox::new();
+    sandbox.sweep("report", "--scenario good.ios --seeds 0..2");
+    let full_disk = || fs::File::options().write(true).open("/dev/full").unwrap();
+    for arguments in ["merge report", "--scenario good.ios --seeds 0..2 --json"] {
+        let mut command = Command::new(SIM);
+        command.current_dir(sandbox.0.path()).args(arguments.split(' ')).stdout(full_disk()).stderr(full_disk());
+        assert_eq!(command.status().unwrap().code(), Some(2), "{arguments}");
+    }
 }
 
 #[test]

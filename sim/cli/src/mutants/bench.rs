@@ -49,7 +49,7 @@ impl<'a> MutantBuilder<'a> {
         let mut errors = Vec::new();
         let mut finish = |spec: &Spec, result: Result<T, String>| {
             if let Err(error) = result.and_then(|found| record(spec, found)) {
-                eprintln!("{}: {error}", spec.name);
+                crate::print_diagnostic(&format!("{}: {error}\n", spec.name));
                 errors.push(format!("{}: {}", spec.name, error.lines().next().unwrap_or_default()));
             }
         };

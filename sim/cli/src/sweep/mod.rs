@@ -129,7 +129,11 @@ fn initial_report(sweep: &Sweep, file: Option<&Path>, source_name: &str) -> Resu
         ));
     }
     let seeds_left = sweep.shard.count(&sweep.seeds) - saved.clusters;
-    eprintln!("sim: continuing from {}, with {} seeds done and {seeds_left} left", file.display(), saved.clusters);
+    crate::print_diagnostic(&format!(
+        "sim: continuing from {}, with {} seeds done and {seeds_left} left\n",
+        file.display(),
+        saved.clusters
+    ));
     Ok(saved)
 }
 
@@ -204,11 +208,16 @@ impl Supervisor<'_> {
             ScenarioSource::Fixed(scenario) => Request::UseScenario(scenario.to_string()),
             ScenarioSource::Service { .. } => unreachable!("only the library simulates other services"),
         };
-        let mut worker = WorkerProcess::start().map_err(|error| format!("cannot start a worker process: {error}"))?;
-        match worker.call(&request, Limits::DEFAULT, &|| self.is_interrupted()) {
-            Ok(_) => Ok(Some(worker)),
-            Err(_) if self.is_interrupted() => Ok(None),
-            Err(loss) => Err(format!("cannot start a worker process: it {}", loss.text())),
+        let mut was_killed = false;
+        loop {
+            let mut worker =
+                WorkerProcess::start().map_err(|error| format!("cannot start a worker process: {error}"))?;
+            match worker.call(&request, Limits::DEFAULT, &|| self.is_interrupted()) {
+                Ok(_) => return Ok(Some(worker)),
+                Err(_) if self.is_interrupted() => return Ok(None),
+                Err(Loss::Killed(_)) if !was_killed => was_killed = true,
+                Err(loss) => return Err(format!("cannot start a worker process: it {}", loss.text())),
+            }
         }
     }
 
