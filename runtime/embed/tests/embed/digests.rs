@@ -158,6 +158,28 @@ fn only_a_majority_decides_which_member_stops() {
 }
 
 #[test]
+fn a_voter_of_another_version_decides_only_a_dispute_that_it_can_see() {
+    let cases: [(&[u64], bool, &[u8]); 2] = [(&[1, 0, 0], false, &[2]), (&[0, 1, 0], true, &[0, 2])];
+    for (fees, has_disputed_part, survivors) in cases {
+        let (mut cluster, _) = start(fees, Options::default());
+        deposit(&mut cluster, 100, Nanos::ZERO);
+        for _ in 0..200 {
+            cluster.fire_timers(cluster.now + Nanos::millis(50), cluster.ids());
+            while let Some(mut envelope) = cluster.network.pop_front() {
+                if envelope.from == NodeId(2)
+                    && let PeerMessage::StateDigest(digest) = &mut envelope.message
+                {
+                    digest.version += 1;
+                    digest.parts.retain(|_, _| has_disputed_part);
+                }
+                cluster.deliver(envelope);
+            }
+        }
+        assert_eq!(running(&cluster), survivors, "with the fees {fees:?}");
+    }
+}
+
+#[test]
 fn a_dispute_waits_for_the_member_with_the_longest_interval() {
     let (mut cluster, workers) = start(&[0, 1, 0], Options::default());
     // Two slow digests lengthen the interval of n2 to more than 10 seconds.

@@ -24,6 +24,10 @@
 //! states can differ for a long time without any other symptom. So a dispute that no majority decides in time stops
 //! both the follower and the leader. That happens if the third member is down, or if there are only two voters.
 //!
+//! Binaries of different versions compare only [parts](StateDigest::parts) of their states. So a voter may agree with
+//! the leader merely because it lacks the disputed part. A voter whose version is not the leader's therefore counts
+//! for the leader only if it also differs from the follower.
+//!
 //! Members finish their digests at different times. So the leader keeps the recent reports of each follower, and
 //! compares the newest one for which it has a digest of its own. It also keeps the next digest that each follower will
 //! reach, however far that follower is behind.
@@ -143,6 +147,16 @@ impl Digests {
     /// The newest digest of this replica that `peer` has reported too, and the digest of `peer`.
     fn newest_pair(&self, peer: NodeId) -> Option<(&StateDigest, &StateDigest)> {
         self.reported.get(&peer)?.values().rev().find_map(|other| Some((self.own_at(other.revision)?, other)))
+    }
+
+    /// Whether the agreement of `witness` with this leader says anything about the leader's dispute with `follower`.
+    fn can_see_dispute(&self, witness: NodeId, follower: NodeId) -> bool {
+        if self.newest_pair(witness).is_some_and(|(own, other)| own.version == other.version) {
+            return true;
+        }
+        let mut reports = self.reported.get(&witness).into_iter().flat_map(BTreeMap::values).rev();
+        let pair = reports.find_map(|report| Some((report, self.reported.get(&follower)?.get(&report.revision)?)));
+        pair.is_some_and(|(report, disputed)| !report.agrees_with(disputed))
     }
 
     fn newest_reports(&self) -> impl Iterator<Item = &StateDigest> {
@@ -303,7 +317,9 @@ impl Replica {
         let time_limit =
             digests.longest_interval().times(DISPUTE_INTERVALS) + self.member.timeout().times(DISPUTE_TIMEOUTS);
         let report = PeerMessage::DigestDiffers(Box::new(difference.own.clone()));
-        match decide(&self.member, &digests.comparisons, disputed_index) {
+        let mut votes = digests.comparisons.clone();
+        votes.retain(|id, vote| matches!(vote, Comparison::Differs(..)) || digests.can_see_dispute(*id, from));
+        match decide(&self.member, &votes, disputed_index) {
             Verdict::LeaderIsWrong => digests.difference = Some((difference, context.now)),
             Verdict::FollowerIsWrong => context.send_to(from, report),
             Verdict::Tied | Verdict::Undecided if disputed_for >= time_limit => {
