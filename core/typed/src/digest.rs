@@ -9,13 +9,15 @@
 //! - **What the encoding does not store**: the names of types, the width of numbers, newtypes, and `Some`.
 //!
 //! A new version of a type may also add a field whose default is not empty. So binaries of different versions compare
-//! only the [parts](Summary::parts) of the state in which both use the same fields.
+//! their states field by field, in [parts](Summary::parts). A [`Part`] covers all occurrences of one field, such as the
+//! `credit` of every account. It leaves out the fields nested in that field, which have parts of their own. So an added
+//! field changes no other part, and the older binary simply has nothing to compare it with.
 //!
 //! Members of consecutive releases compare these hashes. So a change of the hash function needs a new message.
 
 use crate::codec::CodecError;
 use alloc::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     format,
     string::{String, ToString},
     vec,
@@ -28,10 +30,10 @@ use xxhash_rust::xxh3::xxh3_64;
 /// How many fields get a hash of their own, and how long their paths may be. The others count only in the total.
 const FIELDS_MAX: usize = 48;
 const PATH_BYTES_MAX: usize = 64;
-/// How many fields get an entry in [`Summary::parts`].
-const PARTS_MAX: usize = 128;
-/// How many different places of fields a pass remembers. A recursive type has no fixed number of them.
-const PLACES_MAX: usize = 1024;
+/// How many fields get a [`Part`]. A recursive type has no fixed number of them.
+const PARTS_MAX: usize = 512;
+/// A field inside a collection gets no new part beyond this number, which leaves room for the outer fields.
+const INNER_PARTS_MAX: usize = 384;
 /// The place of the whole state. See [`Hasher::place`].
 const ROOT_PLACE: u64 = 1;
 /// The dimensions of [`Summary::key_buckets`].
@@ -51,9 +53,10 @@ pub(crate) struct Summary {
     pub size: u64,
     /// The hash of each field that is not empty and not inside a collection, by its path, such as `.accounts.open`.
     fields: BTreeMap<String, u64>,
-    /// The hashes of the whole state, and of each field that is not inside a collection. The key of a part depends on
-    /// its place, and on the set of non-empty fields anywhere inside it. So adding such a field changes the keys of the
-    /// parts around it, and leaves the other parts comparable.
+    /// The hashes that binaries of different versions compare if both have the key:
+    /// - Each [`Part`], by its place and its count. The variants of an enum with serde's `tag` or `untagged` share one
+    ///   place, so the count is what shows that one variant has gained a field which another already had.
+    /// - The whole state, by [`Pass::sum_of_places`]. This key is equal unless a non-empty field has been added.
     pub parts: BTreeMap<u64, u64>,
     /// Each entry of a map in one of the `fields` is added to one bucket in each row, which is chosen by its key. So if
     /// a few entries differ between two states, they are those whose buckets all differ.
@@ -107,17 +110,20 @@ struct Pass {
     /// In a search for the keys that differ: whether each bucket differs.
     differing_buckets: Option<Vec<bool>>,
     suspects: Vec<String>,
-    /// The places of the non-empty fields so far.
-    field_places: BTreeSet<u64>,
-    shape: Shape,
+    /// The parts by their places.
+    parts: BTreeMap<u64, Part>,
+    /// The sum over all occurrences of non-empty fields.
+    sum_of_places: u64,
+    /// A hash of the outlines of the map keys that lead to the current value.
+    map_keys: u64,
 }
 
-/// Sums up [`Pass::field_places`]. The change during the visit of a value identifies the set of fields inside it.
-#[derive(Clone, Copy, Default)]
-struct Shape {
-    sum_of_places: u64,
-    /// How often a place was not remembered, because there were too many.
-    overflow_count: u64,
+/// All occurrences of one field, whether empty or not.
+#[derive(Default)]
+struct Part {
+    count: u64,
+    /// The sum of their [outlines](Hashed::outline), each combined with its [`Pass::map_keys`].
+    hash: u64,
 }
 
 impl Pass {
@@ -127,28 +133,21 @@ impl Pass {
         let root = state.serialize(Hasher { pass: &mut pass, has_path: true, place: ROOT_PLACE });
         let root = root.map_err(|error| CodecError(error.to_string()))?;
         pass.summary.hash = root.hash;
-        pass.add_part(ROOT_PLACE, Shape::default(), root);
+        pass.add_to_part(ROOT_PLACE, root.outline, usize::MAX);
+        pass.summary.parts = pass.parts.iter().map(|(place, part)| (combine(*place, part.count), part.hash)).collect();
+        pass.summary.parts.insert(pass.sum_of_places, root.hash);
         Ok(pass)
     }
 
+    /// Adds an occurrence of a field. No part is ever removed, so a part covers all occurrences or does not exist.
     #[inline]
-    fn add_field_place(&mut self, place: u64) {
-        if self.field_places.contains(&place) {
-            return;
-        }
-        if self.field_places.len() < PLACES_MAX {
-            self.field_places.insert(place);
-            self.shape.sum_of_places = self.shape.sum_of_places.wrapping_add(place);
-        } else {
-            self.shape.overflow_count += 1;
-        }
-    }
-
-    /// Adds the value that has just been visited to [`Summary::parts`], unless its set of fields is not known.
-    fn add_part(&mut self, place: u64, shape_before: Shape, value: Hashed) {
-        if self.shape.overflow_count == shape_before.overflow_count {
-            let key = combine(place, self.shape.sum_of_places.wrapping_sub(shape_before.sum_of_places));
-            self.summary.parts.insert(key, if value.is_empty { 0 } else { value.hash });
+    fn add_to_part(&mut self, place: u64, outline: u64, parts_max: usize) {
+        let hash = combine(self.map_keys, outline);
+        if let Some(part) = self.parts.get_mut(&place) {
+            part.count += 1;
+            part.hash = part.hash.wrapping_add(hash);
+        } else if self.parts.len() < parts_max {
+            self.parts.insert(place, Part { count: 1, hash });
         }
     }
 
@@ -172,8 +171,18 @@ impl Pass {
 #[derive(Clone, Copy)]
 struct Hashed {
     hash: u64,
+    /// A hash for which all structs are equal, so that it stays the same when one of them gains a field.
+    outline: u64,
     /// Whether a field with this value holds no data.
     is_empty: bool,
+}
+
+impl Hashed {
+    /// The result for a value that contains no other value.
+    #[inline]
+    fn leaf(hash: u64, is_empty: bool) -> Self {
+        Self { hash, outline: hash, is_empty }
+    }
 }
 
 /// Keeps the hashes of different kinds of values apart.
@@ -233,7 +242,7 @@ impl<'p> Hasher<'p> {
     #[inline]
     fn number(self, bits: u128, size: usize, shown: impl fmt::Display) -> Result<Hashed, Error> {
         let kind = Kind::Number as u64 ^ ((bits >> 64) as u64).rotate_left(8);
-        self.scalar(Hashed { hash: combine(kind, bits as u64), is_empty: bits == 0 }, size as u64, shown)
+        self.scalar(Hashed::leaf(combine(kind, bits as u64), bits == 0), size as u64, shown)
     }
 
     #[inline]
@@ -251,8 +260,9 @@ impl<'p> Hasher<'p> {
             kind,
             variant,
             hash: 0,
+            outline: 0,
             is_empty: true,
-            key_hash: 0,
+            key: Hashed::leaf(0, true),
             key_text: String::new(),
         })
     }
@@ -268,9 +278,10 @@ struct Compound<'p> {
     kind: Kind,
     variant: Option<Name>,
     hash: u64,
+    outline: u64,
     is_empty: bool,
     /// The key of the current entry of a map. Its text is empty unless it is needed.
-    key_hash: u64,
+    key: Hashed,
     key_text: String,
 }
 
@@ -281,8 +292,9 @@ impl Compound<'_> {
     }
 
     #[inline]
-    fn add(&mut self, hash: u64) {
+    fn add(&mut self, hash: u64, outline: u64) {
         self.hash = self.hash.wrapping_add(hash);
+        self.outline = self.outline.wrapping_add(outline);
         self.is_empty = false;
     }
 
@@ -293,6 +305,7 @@ impl Compound<'_> {
         let element = value.serialize(Hasher { pass: self.pass, has_path: self.has_path, place })?;
         self.tuple_length += 1;
         self.hash = combine(self.hash, element.hash);
+        self.outline = combine(self.outline, element.outline);
         self.is_empty = false;
         Ok(())
     }
@@ -302,9 +315,10 @@ impl Compound<'_> {
         let place = combine(self.place, name_hash);
         let field =
             if self.has_path { self.hash_field_with_path(name, place, value)? } else { self.hash_inner(place, value)? };
+        self.pass.add_to_part(place, field.outline, if self.has_path { PARTS_MAX } else { INNER_PARTS_MAX });
         if !field.is_empty {
-            self.pass.add_field_place(place);
-            self.add(combine(name_hash, field.hash));
+            self.pass.sum_of_places = self.pass.sum_of_places.wrapping_add(place);
+            self.add(combine(name_hash, field.hash), 0);
         }
         Ok(())
     }
@@ -318,11 +332,7 @@ impl Compound<'_> {
         let outer_length = self.pass.path.len();
         self.pass.path.extend([".", name]);
         let has_path = self.pass.path.len() <= PATH_BYTES_MAX;
-        let shape_before = self.pass.shape;
         let field = value.serialize(Hasher { pass: self.pass, has_path, place })?;
-        if self.pass.summary.parts.len() < PARTS_MAX {
-            self.pass.add_part(place, shape_before, field);
-        }
         let Pass { summary, path, .. } = &mut *self.pass;
         if has_path && !field.is_empty && summary.fields.len() < FIELDS_MAX {
             let sum = summary.fields.entry(path.clone()).or_default();
@@ -335,14 +345,16 @@ impl Compound<'_> {
     #[inline]
     fn finish(self) -> Result<Hashed, Error> {
         let kind = if self.kind == Kind::Fields { Kind::Map } else { self.kind };
-        let contents = Hashed { hash: combine(kind as u64, self.hash), is_empty: self.is_empty };
+        let outline = combine(self.kind as u64, self.outline);
+        let contents = Hashed { hash: combine(kind as u64, self.hash), outline, is_empty: self.is_empty };
         Ok(self.variant.map_or(contents, |variant| in_variant(variant, contents)))
     }
 }
 
 #[inline]
 fn in_variant(variant: Name, contents: Hashed) -> Hashed {
-    Hashed { hash: combine(hash_text(variant.as_bytes()), contents.hash), is_empty: false }
+    let name_hash = hash_text(variant.as_bytes());
+    Hashed { hash: combine(name_hash, contents.hash), outline: combine(name_hash, contents.outline), is_empty: false }
 }
 
 #[inline]
@@ -376,7 +388,7 @@ compound!(SerializeSeq => {
     #[inline]
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         let element = self.hash_inner(self.place, value)?;
-        self.add(element.hash);
+        self.add(element.hash, element.outline);
         Ok(())
     }
 });
@@ -409,7 +421,7 @@ compound!(SerializeMap => {
         if needs_text {
             self.pass.key_text = Some(Vec::new());
         }
-        self.key_hash = self.hash_inner(combine(self.place, Kind::Map as u64), key)?.hash;
+        self.key = self.hash_inner(combine(self.place, Kind::Map as u64), key)?;
         if needs_text {
             self.key_text = self.pass.key_text.take().unwrap_or_default().join(", ");
         }
@@ -420,12 +432,16 @@ compound!(SerializeMap => {
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         if self.kind == Kind::Fields {
             let name = mem::take(&mut self.key_text);
-            return self.add_field(&name, self.key_hash, value);
+            return self.add_field(&name, self.key.hash, value);
         }
-        let entry_hash = combine(self.key_hash, self.hash_inner(self.place, value)?.hash);
-        self.add(entry_hash);
+        let outer_keys = self.pass.map_keys;
+        self.pass.map_keys = outer_keys.rotate_left(1).wrapping_add(self.key.outline);
+        let value = self.hash_inner(self.place, value)?;
+        self.pass.map_keys = outer_keys;
+        let entry_hash = combine(self.key.hash, value.hash);
+        self.add(entry_hash, combine(self.key.outline, value.outline));
         if self.has_path {
-            self.pass.add_entry(self.key_hash, &self.key_text, entry_hash);
+            self.pass.add_entry(self.key.hash, &self.key_text, entry_hash);
         }
         Ok(())
     }
@@ -458,7 +474,7 @@ impl<'p> Serializer for Hasher<'p> {
 
     #[inline]
     fn serialize_bool(self, value: bool) -> Result<Hashed, Error> {
-        self.scalar(Hashed { hash: combine(Kind::Bool as u64, value.into()), is_empty: !value }, 1, value)
+        self.scalar(Hashed::leaf(combine(Kind::Bool as u64, value.into()), !value), 1, value)
     }
 
     fn serialize_f32(self, number: f32) -> Result<Hashed, Error> {
@@ -468,28 +484,28 @@ impl<'p> Serializer for Hasher<'p> {
     fn serialize_f64(self, number: f64) -> Result<Hashed, Error> {
         // The bits of a NaN depend on the CPU.
         let bits = if number.is_nan() { u64::MAX } else { number.to_bits() };
-        self.scalar(Hashed { hash: combine(Kind::Float as u64, bits), is_empty: bits == 0 }, 8, number)
+        self.scalar(Hashed::leaf(combine(Kind::Float as u64, bits), bits == 0), 8, number)
     }
 
     fn serialize_char(self, character: char) -> Result<Hashed, Error> {
         let hash = hash_text(character.encode_utf8(&mut [0; 4]).as_bytes());
-        self.scalar(Hashed { hash, is_empty: false }, 4, character)
+        self.scalar(Hashed::leaf(hash, false), 4, character)
     }
 
     #[inline]
     fn serialize_str(self, text: &str) -> Result<Hashed, Error> {
-        let hashed = Hashed { hash: hash_text(text.as_bytes()), is_empty: text.is_empty() };
+        let hashed = Hashed::leaf(hash_text(text.as_bytes()), text.is_empty());
         self.scalar(hashed, COLLECTION_BYTES + text.len() as u64, text)
     }
 
     fn serialize_bytes(self, bytes: &[u8]) -> Result<Hashed, Error> {
-        let hashed = Hashed { hash: hash_text(bytes), is_empty: bytes.is_empty() };
+        let hashed = Hashed::leaf(hash_text(bytes), bytes.is_empty());
         self.scalar(hashed, COLLECTION_BYTES + bytes.len() as u64, bytes.escape_ascii())
     }
 
     #[inline]
     fn serialize_none(self) -> Result<Hashed, Error> {
-        self.scalar(Hashed { hash: combine(Kind::Null as u64, 0), is_empty: true }, 1, "None")
+        self.scalar(Hashed::leaf(combine(Kind::Null as u64, 0), true), 1, "None")
     }
 
     #[inline]
@@ -499,7 +515,7 @@ impl<'p> Serializer for Hasher<'p> {
 
     /// CBOR stores `()` as an empty sequence.
     fn serialize_unit(self) -> Result<Hashed, Error> {
-        Ok(Hashed { hash: combine(Kind::Sequence as u64, 0), is_empty: true })
+        Ok(Hashed::leaf(combine(Kind::Sequence as u64, 0), true))
     }
 
     fn serialize_unit_struct(self, _: Name) -> Result<Hashed, Error> {
@@ -507,7 +523,7 @@ impl<'p> Serializer for Hasher<'p> {
     }
 
     fn serialize_unit_variant(self, _: Name, _: u32, variant: Name) -> Result<Hashed, Error> {
-        self.scalar(Hashed { hash: hash_text(variant.as_bytes()), is_empty: false }, 1, variant)
+        self.scalar(Hashed::leaf(hash_text(variant.as_bytes()), false), 1, variant)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> Result<Hashed, Error> {

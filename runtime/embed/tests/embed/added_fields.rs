@@ -2,11 +2,11 @@
 //! differently.
 
 use crate::{Site, assert_fails, eventually};
-use iosdb_core::Revision;
+use iosdb_core::{Index, Revision, message::StateDigest, service::Integrity};
 use iosdb_embed::{Client, Context, Error, Member, Start, StateMachine};
 use iosdb_sim::{Random, Request, Simulation};
-use iosdb_typed::Digest;
-use serde::{Deserialize, Serialize};
+use iosdb_typed::{Digest, Typed};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{any::Any, collections::BTreeMap, fs};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -171,4 +171,104 @@ fn the_simulator_accepts_the_upgrade() {
     let request = |random: &mut Random| Request::Write(random.below(4));
     let simulation = Simulation::typed::<New>(request, |_| true).upgrading_from::<Old>();
     assert_eq!(simulation.find(0..3).map(|run| (run.seed, run.violation)), None);
+}
+
+/// Holds any value as the state of a binary with this `VERSION`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Holder<const VERSION: u32, T>(T);
+
+impl<const VERSION: u32, T: Clone + Default + Serialize + DeserializeOwned> StateMachine for Holder<VERSION, T> {
+    const NAME: &str = "holder";
+    const VERSION: u32 = VERSION;
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type QueryReply = ();
+
+    fn apply(&mut self, (): (), _: &Context) {}
+
+    fn query(&self, (): ()) {}
+}
+
+fn digest<const VERSION: u32, T: Clone + Default + Serialize + DeserializeOwned>(state: T) -> StateDigest {
+    let mut service = Typed::new(Holder::<VERSION, T>(state));
+    service.begin_digest(Index::ZERO);
+    service.take_digest().unwrap()
+}
+
+#[test]
+fn a_variant_may_gain_a_field_that_another_variant_has() {
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum OldJob {
+        Mail { to: u64, priority: u8 },
+        Sms { to: u64 },
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum NewJob {
+        Mail { to: u64, priority: u8 },
+        Sms { to: u64, priority: u8 },
+    }
+    for priority in [0, 1] {
+        let old = digest::<1, _>(vec![OldJob::Mail { to: 1, priority }, OldJob::Sms { to: 2 }]);
+        let new = |to| digest::<2, _>(vec![NewJob::Mail { to: 1, priority }, NewJob::Sms { to, priority: 5 }]);
+        assert!(old.agrees_with(&new(2)));
+        assert!(!old.agrees_with(&new(3)));
+    }
+}
+
+#[test]
+fn a_field_that_is_empty_in_only_one_version_is_a_difference() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Card<Added> {
+        is_frozen: bool,
+        owner: Option<OldAccount>,
+        payments: Vec<OldAccount>,
+        #[serde(flatten)]
+        added: Added,
+    }
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Nothing {}
+
+    fn states<Added: Default>() -> [BTreeMap<u64, Card<Added>>; 6] {
+        let plain = Card::<Added>::default;
+        let account = OldAccount { credit: 1 };
+        [
+            [(1, plain()), (2, plain())].into(),
+            [(1, Card { is_frozen: true, ..plain() }), (2, plain())].into(),
+            [(1, plain()), (2, Card { is_frozen: true, ..plain() })].into(),
+            [(1, Card { owner: Some(account.clone()), ..plain() }), (2, plain())].into(),
+            [(1, Card { payments: vec![account], ..plain() }), (2, plain())].into(),
+            BTreeMap::new(),
+        ]
+    }
+    let old = states::<Nothing>().map(digest::<1, _>);
+    let with_same_fields = states::<Nothing>().map(digest::<2, _>);
+    let with_added_fields = states::<NewAccount>().map(digest::<2, _>);
+    for new in [with_same_fields, with_added_fields] {
+        for (old_number, old) in old.iter().enumerate() {
+            let agreeing: Vec<usize> = (0..new.len()).filter(|number| old.agrees_with(&new[*number])).collect();
+            assert_eq!(agreeing, [old_number]);
+        }
+    }
+}
+
+#[test]
+fn versions_with_the_same_fields_compare_the_whole_state() {
+    let account = |credit, currency: &str| NewAccount { credit, currency: currency.into() };
+    let old = digest::<1, _>(vec![account(1, "EUR"), account(2, "USD")]);
+    assert!(!old.agrees_with(&digest::<2, _>(vec![account(2, "EUR"), account(1, "USD")])));
+}
+
+#[test]
+fn a_key_of_a_map_may_gain_a_field() {
+    #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    struct Key {
+        id: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        region: Option<u64>,
+    }
+    let state = |region| BTreeMap::from([(Key { id: 1, region }, OldAccount { credit: 1 })]);
+    assert!(digest::<1, _>(state(None)).agrees_with(&digest::<2, _>(state(Some(7)))));
 }
