@@ -102,9 +102,11 @@ impl State {
     }
 
     fn has_same_leases(&self, store: &Store) -> bool {
-        // An expired lease that has not been removed yet is not listed, so only live leases are compared.
+        // A store removes only a few expired leases in each batch, and no longer lists the others. An archive has such a
+        // lease until its removal, together with its keys. So only live leases are compared.
+        let awaits_removal = |id: &LeaseId| self.leases.get(id).is_some_and(|lease| lease.end <= self.log_time);
         let mut live = self.leases.iter().filter(|(_, lease)| lease.end > self.log_time);
-        store.leases().eq(live.clone().map(|(id, _)| *id))
+        store.leases().filter(|id| !awaits_removal(id)).eq(live.clone().map(|(id, _)| *id))
             && live.all(|(&lease, expected)| {
                 let reply = query(store, Operation::ShowLease { lease, keys: false });
                 let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { return false };

@@ -111,25 +111,27 @@ pub fn to_history_commands(operation: &Operation) -> Vec<history::StoreCommand> 
     operation.commands.iter().map(StoreCommand::to_history).collect()
 }
 
-/// Adapts the history to a `range_keys` limit below the default, because the checker's model does not know that limit.
-/// A page of a native client contains at most that many keys. A request that goes through the log cannot be split into
-/// pages, so it is rejected if it asks for more keys, and is then recorded as not done. The oracle `model` checks that
-/// such a rejection is justified.
-pub fn apply_range_limit(
+/// Adapts the history to limits of the store that are below the default, because the checker's model does not know
+/// them. A page of a native client contains at most `range_keys` keys. A request that goes through the log cannot be
+/// split into pages, so it is rejected if it asks for more keys. So is a request whose reply exceeds `reply_bytes`.
+/// Both are recorded as not done. The oracle `model` checks that such a rejection is justified.
+pub fn apply_work_limits(
     history: &mut history::History,
     position: usize,
-    range_keys: usize,
+    limits: WorkLimits,
     outcome: history::Outcome,
 ) -> history::Outcome {
     let exceeds_limit = |command: &history::StoreCommand| {
         matches!(command, history::StoreCommand::List { limit, .. }
-            if *limit as usize > range_keys)
+            if *limit as usize > limits.range_keys)
     };
-    if range_keys >= WorkLimits::DEFAULT.range_keys || !history.operations()[position].request.iter().any(exceeds_limit)
-    {
+    let has_long_range = limits.range_keys < WorkLimits::DEFAULT.range_keys
+        && history.operations()[position].request.iter().any(exceeds_limit);
+    if has_long_range {
+        history.limit_list_replies(position, limits.range_keys as u32);
+    } else if limits.reply_bytes >= WorkLimits::DEFAULT.reply_bytes {
         return outcome;
     }
-    history.limit_list_replies(position, range_keys as u32);
     match outcome {
         history::Outcome::Done { answers, .. }
             if answers == [history::CommandReply::Error(ExecutionError::TooLarge.to_string())] =>

@@ -8,7 +8,7 @@
 use super::{
     Phase, World,
     client::{
-        EndpointState, OperationRecord, Origin, SimClient, SimConnection, apply_range_limit, encode_operation,
+        EndpointState, OperationRecord, Origin, SimClient, SimConnection, apply_work_limits, encode_operation,
         history_outcome, to_history_commands,
     },
     driver::request_key,
@@ -683,8 +683,7 @@ impl World {
             if let history::Outcome::Done { answers, .. } = &outcome {
                 answers.iter().for_each(|reply| self.outcome.coverage.record_variant(reply));
             }
-            let range_keys = self.scenario.cluster.store_limits.range_keys;
-            let outcome = apply_range_limit(&mut self.history, position, range_keys, outcome);
+            let outcome = apply_work_limits(&mut self.history, position, self.scenario.cluster.store_limits, outcome);
             self.history.end(now.0, position, outcome);
         }
         self.emit(Kind::WaitEnded { position, is_done });
