@@ -324,7 +324,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: a member answers at the address of another"
+          summary: "{{ $labels.job }}: a member responds at the address of another"
           runbook: docs/operations/runbook.md#other-member
       - alert: IosAddressesDiffer
         expr: count by (job) (count_values by (job) ("checksum", ios_addresses_checksum)) > 1

@@ -117,7 +117,7 @@ pub(crate) fn stateful_set_pod(address: &str) -> Option<(String, String)> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProcessManager {
     Shell,
-    /// `ios dev`.
+    /// The member belongs to a local cluster that `ios dev` runs.
     Dev,
     Systemd,
     StatefulSet,

@@ -13,7 +13,7 @@ pub enum StoreError {
     #[error("not done: {0}")]
     NotDone(WhyNotDone),
     /// No member responded in time.
-    #[error("not done: no member answered in time; {0}")]
+    #[error("not done: no member responded in time; {0}")]
     Unreachable(MemberErrors),
     /// No member has ever responded, and every address fails [permanently](crate::MemberError::is_permanent). The call
     /// has not waited for its timeout.
@@ -41,7 +41,7 @@ pub enum StoreError {
     #[error("outcome unknown: the client's background thread has failed")]
     Stopped,
     /// The reply does not match the request: the cluster replicates a service other than the store.
-    #[error("unexpected answer: is this a cluster with a key-value store?")]
+    #[error("unexpected response: is this a cluster with a key-value store?")]
     UnexpectedReply,
     /// The original reply did not arrive, and it was too long for the cluster to cache. So when the client sent the
     /// request again, it got only this summary.
@@ -63,7 +63,7 @@ pub enum WhyNotObtained {
     #[error("timed out: {0}")]
     RequestsFailed(String),
     /// The cluster did not respond in time.
-    #[error("the cluster did not answer in time")]
+    #[error("the cluster did not respond in time")]
     NoAnswer,
     /// The lock or lease was granted, but it was lost before the caller could use it.
     #[error("it was lost again before this program could use it")]

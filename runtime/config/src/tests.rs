@@ -385,7 +385,7 @@ fn a_lease_needs_a_clock_error_bound_and_must_outlast_heartbeats() {
     check_with_members(
         "[cluster]\nlease = \"300ms\"",
         expect![[
-            r#"ios.toml:2: lease in [cluster] must be "off", or a duration and a maximum clock error, such as "300ms/500ppm": "300ms" is not a lease, such as 300ms/500ppm"#
+            r#"ios.toml:2: lease in [cluster] must be "off", or a duration and a maximum clock error, such as "300ms/500ppm": "300ms" is not a lease; write a duration and a maximum clock error, such as 300ms/500ppm"#
         ]],
     );
     check_with_members(

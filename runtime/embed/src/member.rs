@@ -283,7 +283,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
     fn observe<T>(&self, query: fn(&Observer, Duration) -> Option<T>) -> Result<T, Error> {
         let response = query(&self.observer, OBSERVER_TIMEOUT);
         self.client.check_running()?;
-        response.ok_or_else(|| Error::Unhealthy("the member's thread does not answer".into()))
+        response.ok_or_else(|| Error::Unhealthy("the member's thread does not respond".into()))
     }
 
     /// Waits until this member has opened its data directory. A response also proves that the client can reach it.

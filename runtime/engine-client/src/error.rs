@@ -11,7 +11,7 @@ pub enum CallError {
     #[error("not done: {0}")]
     NotDone(WhyNotDone),
     /// No member responded in time. Contains the errors of the failed connections.
-    #[error("not done: no member answered in time; {0}")]
+    #[error("not done: no member responded in time; {0}")]
     Unreachable(MemberErrors),
     /// No member has ever responded, and every address fails [permanently](crate::MemberError::is_permanent).
     #[error("not done: {0}")]

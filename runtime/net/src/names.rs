@@ -62,7 +62,7 @@ impl Address {
 
 fn wait_for(results: &Receiver<io::Result<Vec<SocketAddr>>>, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
     results.recv_timeout(timeout).unwrap_or_else(|error| match error {
-        RecvTimeoutError::Timeout => Err(io::Error::new(io::ErrorKind::TimedOut, "no name server answers")),
+        RecvTimeoutError::Timeout => Err(io::Error::new(io::ErrorKind::TimedOut, "no name server responds")),
         RecvTimeoutError::Disconnected => Err(io::Error::other("the lookup has failed")),
     })
 }

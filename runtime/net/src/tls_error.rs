@@ -26,17 +26,17 @@ pub enum TlsError {
     #[error("{0}")]
     ServerName(String),
     /// The server has rejected this client's certificate, because it has expired or is not valid yet.
-    #[error("it refuses this client's certificate, which has expired or is not valid yet")]
+    #[error("it rejects this client's certificate, which has expired or is not valid yet")]
     ClientDates,
     /// The server has rejected this client's certificate, because it is revoked.
-    #[error("it refuses this client's certificate, which is revoked")]
+    #[error("it rejects this client's certificate, which is revoked")]
     ClientRevoked,
     /// The server has rejected this client's certificate, because it does not trust the issuer.
-    #[error("it refuses this client's certificate, whose issuer it does not trust")]
+    #[error("it rejects this client's certificate, whose issuer it does not trust")]
     ClientIssuer,
     /// The server has rejected this client's certificate for another reason, such as a wrong key usage. The server's
     /// log names the reason.
-    #[error("it refuses this client's certificate, which is not fit for a client")]
+    #[error("it rejects this client's certificate, which is not fit for a client")]
     ClientUnsuitable,
     /// Any other failure. The text explains it to an operator.
     #[error("{0}")]

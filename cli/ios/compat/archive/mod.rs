@@ -274,7 +274,7 @@ fn a_wrong_certificate_key_or_bucket_is_named() {
         ("bucket", vec![("AWS_ENDPOINT_URL_S3", other_name)], ["certificate not valid for name", "127.0.0.1"]),
         ("bucket", key("nobody", "hidden"), ["InvalidAccessKeyId", "Check the key nobody from AWS_ACCESS_KEY_ID"]),
         ("bucket", key("id", "hidden"), ["SignatureDoesNotMatch", "Check the key id from AWS_ACCESS_KEY_ID"]),
-        ("missing", key("writer", "writer-secret"), ["S3 answers 40", " bucket missing"]),
+        ("missing", key("writer", "writer-secret"), ["S3 responds with 40", " bucket missing"]),
     ] {
         let mut archive = s3.archive("", format!("https://{}:8443", s3.host));
         archive.target = format!("s3://{bucket}/ios");

@@ -143,7 +143,7 @@ fn unknown_outcomes_are_counted_separately() {
     let number = |name: &str| run[name].as_u64().unwrap();
     assert!(number("unknown") > 0 && number("done") > 50, "some writes were in flight: {run}");
     assert_eq!(number("done"), success_count(&run, "put"), "only successful requests have a latency: {run}");
-    assert!(run["unknown_last"].as_str().unwrap().contains("no answer came in time"), "{run}");
+    assert!(run["unknown_last"].as_str().unwrap().contains("no response arrived in time"), "{run}");
 }
 
 #[test]

@@ -506,7 +506,7 @@ fn read_mode_decides_which_member_responds() {
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(String::from_utf8(output.stdout).unwrap(), expected_stdout, "{stderr}");
         assert_eq!(
-            stderr.contains("this member does not answer participant reads; participant_read = true"),
+            stderr.contains("this member does not serve participant reads; participant_read = true"),
             expected_stdout.is_empty()
         );
         assert_eq!(output.status.code(), Some(if expected_stdout.is_empty() { 4 } else { 0 }));

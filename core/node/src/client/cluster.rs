@@ -251,7 +251,7 @@ impl ClusterChoice {
                 .collect();
             return (!foreign_endpoints.is_empty()).then(|| {
                 format!(
-                    "no member of cluster {chosen} answered in time; {}: a client stays with its first cluster until \
+                    "no member of cluster {chosen} responded in time; {}: a client stays with its first cluster until \
                      it is restarted",
                     foreign_endpoints.join(", ")
                 )

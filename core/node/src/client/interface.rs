@@ -200,13 +200,13 @@ impl fmt::Display for WhyNotDone {
                 write!(f, "{limit} operations are in progress, which is the maximum; wait for some of them")
             }
             WhyNotDone::Refused(rejection) => rejection.fmt(f),
-            WhyNotDone::Deadline { last: None } => f.write_str("no member answered in time"),
+            WhyNotDone::Deadline { last: None } => f.write_str("no member responded in time"),
             // The text of this rejection says that the outcome is unknown, which is true only of a write.
             WhyNotDone::Deadline { last: Some(Rejection::Deposed { .. }) } => {
                 f.write_str("no member accepted it in time; the leader stepped down")
             }
             WhyNotDone::Deadline { last: Some(rejection) } => {
-                write!(f, "no member accepted it in time; last refusal: {rejection}")
+                write!(f, "no member accepted it in time; last rejection: {rejection}")
             }
             WhyNotDone::OtherCluster(explanation) => f.write_str(explanation),
             WhyNotDone::Closed => f.write_str("the client is closing"),
@@ -219,13 +219,13 @@ impl fmt::Display for WhyNotDone {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WhyUnknown {
     /// The request was sent, and no response came before the operation's deadline.
-    #[error("it was sent, but no answer came in time")]
+    #[error("it was sent, but no response arrived in time")]
     Deadline,
     /// The session expired before a response came.
-    #[error("it was sent, but the session expired before an answer came")]
+    #[error("it was sent, but the session expired before a response arrived")]
     Expired,
     /// The last attempt was rejected, but an earlier one may have been executed.
-    #[error("an earlier attempt may have taken effect; the last one was refused: {0}")]
+    #[error("an earlier attempt may have taken effect; the last one was rejected: {0}")]
     Refused(Rejection),
 }
 

@@ -554,13 +554,13 @@ impl fmt::Display for Rejection {
             Rejection::TooLarge { limit, actual } => write!(f, "{actual} bytes are over the limit of {limit}"),
             Rejection::Deposed { .. } => f.write_str("leader stepped down; outcome unknown"),
             Rejection::Expired => f.write_str("the session has expired"),
-            Rejection::Stale => f.write_str("this request was answered before"),
+            Rejection::Stale => f.write_str("this request has already had its response"),
             Rejection::NoTransfer(reason) => write!(f, "leadership was not transferred: {reason}"),
             Rejection::NoChange(reason) => write!(f, "the configuration was not changed: {reason}"),
             Rejection::NotServed { mode } => {
                 write!(
                     f,
-                    "this member does not answer {mode} reads; {mode}_read = true in its configuration allows them"
+                    "this member does not serve {mode} reads; {mode}_read = true in its configuration allows them"
                 )
             }
             Rejection::NoStorage => f.write_str(

@@ -212,5 +212,5 @@ impl<'a> RecipeReply<'a> {
 
 /// The error for a response that does not match its request.
 pub(super) fn unexpected_response() -> String {
-    "unexpected answer: is this a cluster with a key-value store?".to_string()
+    "unexpected response: is this a cluster with a key-value store?".to_string()
 }

@@ -180,6 +180,6 @@ impl Rejection {
         } else if *status == 404 {
             kind = io::ErrorKind::NotFound;
         }
-        io::Error::new(kind, format!("S3 answers {status} ({code}: {message}){hint}"))
+        io::Error::new(kind, format!("S3 responds with {status} ({code}: {message}){hint}"))
     }
 }

@@ -32,7 +32,7 @@ pub struct S3Path {
 fn parse<T, E>(response: Response<Body>, parser: impl Fn(&str) -> Result<T, E>) -> io::Result<T> {
     let text = response.into_body().read_to_string().map_err(io::Error::other)?;
     parser(text.trim_start())
-        .map_err(|_| io::Error::other(format!("S3 answers {:?}", text.chars().take(300).collect::<String>())))
+        .map_err(|_| io::Error::other(format!("S3 responds with {:?}", text.chars().take(300).collect::<String>())))
 }
 
 impl fmt::Display for S3Path {

@@ -412,7 +412,7 @@ mod tests {
     #[test]
     fn settings_that_overdraw_the_budget_are_named_with_their_cost() {
         let error = reservations("memory = \"1GiB\"\nmax_state_bytes = \"1GiB\"\nclients_max = 1024").unwrap_err();
-        let costs = "its budget is 1024 MiB; `max_state_bytes` takes 1713 MiB; `clients_max` takes 40 MiB. Raise";
+        let costs = "its budget is 1024 MiB; `max_state_bytes` takes 1713 MiB; `clients_max` takes 40 MiB. By";
         assert!(error.contains(costs), "{error}");
         assert!(reservations(&format!("memory = {0}\nmax_state_bytes = {0}\nlength = {0}", i64::MAX)).is_err());
     }

@@ -221,7 +221,7 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
     assert!(
         exit_code_and_output(get_with_old_certificate.current_dir(cluster.root.path()))
             .1
-            .contains("refuses this client's certificate")
+            .contains("rejects this client's certificate")
     );
 }
 

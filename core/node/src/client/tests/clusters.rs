@@ -163,7 +163,7 @@ fn error_names_the_cluster_of_each_endpoint() {
          quarantine; a1 does \
          not answer"
     );
-    assert_eq!(chosen_cluster(&[("a0", Silent), ("a1", Down)]).unwrap_err(), "no member answered in time");
+    assert_eq!(chosen_cluster(&[("a0", Silent), ("a1", Down)]).unwrap_err(), "no member responded in time");
 }
 
 /// A member is *unconfirmed* until the client knows that the member belongs to the client's cluster. Here the member of

@@ -358,8 +358,8 @@ fn operations_time_out_as_not_done_if_all_endpoints_are_dead() {
         > e1 is down
           (Moved { to: EndpointId(2), redirected: false })
         > 20ms pass
-          o1 not done: no member answered in time
-          o2 not done: no member answered in time
+          o1 not done: no member responded in time
+          o2 not done: no member responded in time
     "#]]);
     assert_eq!(harness.client.deadline(), None, "nothing is left to wait for");
 }
@@ -423,18 +423,18 @@ fn silent_node_causes_failover_even_if_deadlines_are_shorter_than_the_timeout() 
         > submit o1 Read
           e0 <- read (3): p1
         > 40ms pass
-          o1 not done: no member answered in time
+          o1 not done: no member responded in time
         > submit o2 Read
           e0 <- read (4): p2
         > 40ms pass
-          o2 not done: no member answered in time
+          o2 not done: no member responded in time
         > submit o3 Read
           e0 <- read (5): p3
         > 40ms pass
           (TimedOut { endpoint: EndpointId(0) })
           disconnect e0
           (Moved { to: EndpointId(1), redirected: false })
-          o3 not done: no member answered in time
+          o3 not done: no member responded in time
     "#]]);
 }
 

@@ -22,7 +22,7 @@ fn h15_a_write_rejected_everywhere_is_not_done() {
           e0 <- write 1/0 #1 acked 0: p0
         > e0 says refused: the member is still starting
         > 10s pass
-          o0 not done: no member accepted it in time; last refusal: the member is still starting
+          o0 not done: no member accepted it in time; last rejection: the member is still starting
           e0 <- keep alive 1/0 (4)
     "#]]);
 }
@@ -34,7 +34,7 @@ fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
     harness.advance_to_next_action().reply_written(0, 1, 1);
     harness.check(expect![[r#"
         > wake
-          o0 unknown: it was sent, but no answer came in time
+          o0 unknown: it was sent, but no response arrived in time
           e0 <- keep alive 1/0 (4)
         > e0 says written 1/0 #1
           (Ignored(Unsolicited))
@@ -68,7 +68,7 @@ fn h15_a_rejection_after_a_timeout_leaves_the_outcome_unknown() {
           connect e0
           disconnect e1
         > 10s pass
-          o0 unknown: it was sent, but no answer came in time
+          o0 unknown: it was sent, but no response arrived in time
           disconnect e0
           (Moved { to: EndpointId(1), redirected: false })
     "#]]);
@@ -108,8 +108,8 @@ fn h15_a_late_rejection_of_an_abandoned_attempt_leaves_the_outcome_unknown() {
           (Moved { to: EndpointId(0), redirected: false })
           disconnect e1
         > 20s pass
-          o0 unknown: it was sent, but no answer came in time
-          o1 unknown: it was sent, but no answer came in time
+          o0 unknown: it was sent, but no response arrived in time
+          o1 unknown: it was sent, but no response arrived in time
           e0 <- keep alive 1/0 (6)
     "#]]);
 }
@@ -139,7 +139,7 @@ fn h15_a_rejection_from_an_earlier_connection_leaves_the_outcome_unknown() {
           e0 <- write 1/0 #1 acked 0: p0
         > e0 says refused: no leader is known
         > 10s pass
-          o0 unknown: it was sent, but no answer came in time
+          o0 unknown: it was sent, but no response arrived in time
           e0 <- keep alive 1/0 (5)
     "#]]);
 }
@@ -170,7 +170,7 @@ fn h15_a_write_rejected_as_invalid_is_unknown_after_a_lost_attempt_and_otherwise
           (Retried { operation: OperationId(1), attempt: 2 })
           e0 <- write 1/0 #2 acked 1: p1
         > e0 says refused: invalid request: no such verb
-          o1 unknown: an earlier attempt may have taken effect; the last one was refused: invalid request: no such verb
+          o1 unknown: an earlier attempt may have taken effect; the last one was rejected: invalid request: no such verb
     "#]]);
 }
 
@@ -190,7 +190,7 @@ fn h15_a_write_rejected_by_a_deposed_leader_is_unknown() {
           e0 <- write 1/0 #1 acked 0: p0
         > e0 says refused: no leader is known
         > 10s pass
-          o0 unknown: it was sent, but no answer came in time
+          o0 unknown: it was sent, but no response arrived in time
           e0 <- keep alive 1/0 (4)
     "#]]);
 }
@@ -221,8 +221,8 @@ fn a_pending_write_rejected_as_stale_has_an_unknown_outcome() {
     harness.start_session();
     harness.reject_write(0, 1, Rejection::Stale);
     harness.check(expect![[r#"
-        > e0 says refused: this request was answered before
-          o0 unknown: an earlier attempt may have taken effect; the last one was refused: this request was answered before
+        > e0 says refused: this request has already had its response
+          o0 unknown: an earlier attempt may have taken effect; the last one was rejected: this request has already had its response
     "#]]);
 }
 
@@ -236,7 +236,7 @@ fn unexpected_responses_are_traced_and_change_nothing() {
         let payload = Bytes::new();
         harness.receive(0, &format!("read ({tag})"), ClientResponse::Read { tag, revision, payload });
         harness.receive(0, &format!("done ({tag})"), ClientResponse::Done { tag });
-        harness.reject(0, RequestKey::Tag(tag), NO_LEADER);
+        harness.reject(0, RequestKey::Tag(tag), Rejection::NotReady);
     }
     let ignored = harness.transcript.matches("Ignored").count();
     assert_eq!((ignored, harness.transcript.lines().count()), (21, 43), "{}", harness.transcript);
@@ -246,6 +246,18 @@ fn unexpected_responses_are_traced_and_change_nothing() {
         > e0 says written 1/0 #1
           o0 done at 1: OK
     "#]]);
+}
+
+#[test]
+fn a_rejection_that_arrives_after_the_deadline_still_moves_the_client() {
+    let mut harness = Harness::new(2);
+    harness.submit(0, Access::Read, Nanos::millis(10)).connect(0).advance_time(Nanos::millis(10));
+    harness.reject_read(0, 0, NO_LEADER).read(1);
+    assert!(
+        harness.transcript.contains("o0 not done") && harness.transcript.contains("connect e1"),
+        "{}",
+        harness.transcript
+    );
 }
 
 #[test]
@@ -301,7 +313,7 @@ fn a_read_of_a_mode_that_is_not_served_is_not_done() {
           connect e0
         > e0 is up as n0
           e0 <- participant read (1): p1
-        > e0 says refused: this member does not answer participant reads; participant_read = true in its configuration allows them
-          o1 not done: this member does not answer participant reads; participant_read = true in its configuration allows them
+        > e0 says refused: this member does not serve participant reads; participant_read = true in its configuration allows them
+          o1 not done: this member does not serve participant reads; participant_read = true in its configuration allows them
     "#]]);
 }

@@ -86,7 +86,7 @@ fn a_rejected_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
         > submit o1 Write
           e0 <- write 1/0 #2 acked 1: p1
         > e0 says refused: overloaded: too many requests are waiting
-          o1 not done: no member accepted it in time; last refusal: overloaded: too many requests are waiting
+          o1 not done: no member accepted it in time; last rejection: overloaded: too many requests are waiting
     "#]]);
 }
 

@@ -121,7 +121,7 @@ fn pending_registration_is_kept_for_later_writes() {
         > e0 is up as n0
           e0 <- register (2)
         > wake
-          o1 not done: no member answered in time
+          o1 not done: no member responded in time
           e0 <- inquire tag=2
         > e0 says registered 1/0
           (Registered { session: 1/0 })
@@ -143,7 +143,7 @@ fn a_write_that_waited_for_a_session_reports_why_registration_was_rejected() {
           e0 <- register (2)
         > e0 says refused: overloaded: too many requests are waiting
         > 20ms pass
-          o1 not done: no member accepted it in time; last refusal: overloaded: too many requests are waiting
+          o1 not done: no member accepted it in time; last rejection: overloaded: too many requests are waiting
     "#]]);
 }
 
@@ -167,8 +167,8 @@ fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
         > e0 says refused: no leader is known
         > e0 says refused: the session has expired
           (GaveUpSession { session: 1/0, expired: true })
-          o0 unknown: it was sent, but the session expired before an answer came
-          o2 unknown: it was sent, but the session expired before an answer came
+          o0 unknown: it was sent, but the session expired before a response arrived
+          o2 unknown: it was sent, but the session expired before a response arrived
           e0 <- register (7)
         > e0 says registered 8/0
           (Registered { session: 8/0 })
@@ -256,7 +256,7 @@ fn a_session_that_may_have_expired_takes_no_new_writes() {
         > 29s pass
         > submit o1 Write
         > 11s pass
-          o0 unknown: it was sent, but no answer came in time
+          o0 unknown: it was sent, but no response arrived in time
           (GaveUpSession { session: 1/0, expired: false })
           e0 <- register (5)
         > e0 says registered 2/0
@@ -318,7 +318,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
         > 5s pass
           (TimedOut { endpoint: EndpointId(0) })
           disconnect e0
-          o0 unknown: it was sent, but no answer came in time
+          o0 unknown: it was sent, but no response arrived in time
           closed
     "#]]);
     let mut silent_node = Harness::new(1);
@@ -353,8 +353,8 @@ fn operations_beyond_the_count_or_size_limit_are_rejected_before_anything_is_sen
         > submit o3 Read
           o3 not done: 2 operations are in progress, which is the maximum; wait for some of them
         > 20s pass
-          o1 not done: no member answered in time
-          o2 not done: no member answered in time
+          o1 not done: no member responded in time
+          o2 not done: no member responded in time
           disconnect e0
         > submit o10 Write
           o10 not done: 3 bytes are over the limit of 2
@@ -401,7 +401,7 @@ fn f19_the_first_write_of_every_session_is_number_one() {
           e0 <- write 1/0 #2 acked 1: p1
         > e0 says refused: the session has expired
           (GaveUpSession { session: 1/0, expired: true })
-          o1 unknown: it was sent, but the session expired before an answer came
+          o1 unknown: it was sent, but the session expired before a response arrived
         > submit o2 Write
           e0 <- register (6)
         > e0 says registered 5/0
@@ -519,7 +519,7 @@ fn a_write_with_a_lost_attempt_is_unknown_if_the_offer_is_rejected() {
           e0 <- write 1/2147483648 #1 acked 0: p0
         > e0 says refused: the session has expired
           (GaveUpSession { session: 1/2147483648, expired: true })
-          o0 unknown: it was sent, but the session expired before an answer came
+          o0 unknown: it was sent, but the session expired before a response arrived
           e0 <- register (5)
     "#]]);
 }

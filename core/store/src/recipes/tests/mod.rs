@@ -344,7 +344,7 @@ fn lease_is_unconfirmed_if_a_refresh_gets_no_response_and_is_lost_at_expiry() {
           unconfirmed until 11910ms
           Write until 14s: refresh
         > a gets no answer
-          Retrying { reason: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no response arrived in time" }
         > a wakes at 11910ms
           Ended(Lost)
           Write until 20910ms: revoke
@@ -413,7 +413,7 @@ fn timeout_of_a_refresh_is_reported_after_two_later_ones_were_sent() {
         .clear_transcript();
     harness.lose_response(0, false).check_transcript(expect![[r#"
         > a gets no answer
-          Retrying { reason: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no response arrived in time" }
     "#]]);
 }
 
@@ -429,7 +429,7 @@ fn refresh_resolves_unknown_outcome_of_grant() {
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
-          Retrying { reason: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no response arrived in time" }
         > a wakes at 20ms
           Write until 5020ms: refresh
         > a gets an answer
@@ -445,7 +445,7 @@ fn refresh_resolves_unknown_outcome_of_grant() {
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
-          Retrying { reason: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no response arrived in time" }
         > a wakes at 20ms
           Write until 5020ms: refresh
         > a gets an answer
@@ -468,7 +468,7 @@ fn refresh_resolves_unknown_outcome_of_grant() {
         > a releases
           Ended(Released)
         > a gets no answer
-          Retrying { reason: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no response arrived in time" }
         > a wakes at 20ms
           Write until 5020ms: revoke
         > a gets an answer
@@ -683,7 +683,7 @@ fn delayed_retry_does_not_restore_old_leader_value() {
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets no answer
-          Retrying { reason: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no response arrived in time" }
         > a wakes at 20ms
           Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets an answer
@@ -691,7 +691,7 @@ fn delayed_retry_does_not_restore_old_leader_value() {
         > a proclaims three
           Write until 5020ms: if election/3384a675465206d8 has Modified(3) then put election/3384a675465206d8=three else read election/3384a675465206d8
         > a gets no answer
-          Retrying { reason: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no response arrived in time" }
         > a wakes at 40ms
           Write until 5040ms: if election/3384a675465206d8 has Modified(3) then put election/3384a675465206d8=three else read election/3384a675465206d8
         > a gets an answer
@@ -727,7 +727,7 @@ fn rejected_value_is_not_written_by_delayed_attempt() {
             > a proclaims two
               Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
             > a gets no answer
-              Retrying { reason: "it was sent, but no answer came in time" }
+              Retrying { reason: "it was sent, but no response arrived in time" }
             > a wakes at 20ms
               Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
             > a gets: not done
@@ -886,7 +886,7 @@ fn a_reply_with_another_number_of_results_fails_the_recipe() {
     harness.start(Observer::new(b"election"));
     let payload = &mut harness.clients[0].requests[0].2;
     *payload = payload.repeat(2).into();
-    assert!(harness.respond(0).transcript.contains("Failed(\"unexpected answer"), "{}", harness.transcript);
+    assert!(harness.respond(0).transcript.contains("Failed(\"unexpected response"), "{}", harness.transcript);
 }
 
 #[test]

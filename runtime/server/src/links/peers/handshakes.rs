@@ -119,7 +119,7 @@ impl Peers {
         } else if !may_link {
             Err("it belongs to another cluster, or is in quarantine".to_owned())
         } else if response.node != peer {
-            Err(format!("{} answers at the address of {peer}", response.node))
+            Err(format!("{} responds at the address of {peer}", response.node))
         } else if self.links.contains_key(&peer) || !self.dialer.wants_link(now, peer) {
             self.sockets.remove(number);
             if !self.links.contains_key(&peer) {

@@ -776,7 +776,7 @@ impl Peers {
         let from = match (state, hello_sender) {
             (LinkState::Up { peer }, None) => peer,
             (LinkState::Up { peer }, Some(node)) if node == peer => peer,
-            (LinkState::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
+            (LinkState::Up { peer }, Some(node)) => return Err(format!("{node} responds at the address of {peer}")),
             (LinkState::Dialing { .. }, _) => {
                 return Err("it sent a message before the handshake was complete".to_owned());
             }

@@ -85,5 +85,5 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
         [&mut high, &mut misconfigured].into_iter().for_each(|side| side.run_iteration(now));
     }
     let lines = log.take();
-    assert!(lines.contains("n1 answers at the address of n0"), "{lines}");
+    assert!(lines.contains("n1 responds at the address of n0"), "{lines}");
 }
