@@ -83,11 +83,11 @@ impl LeaderContact {
                     self.commit_index_since = (status.commit_index, now);
                 }
             }
-            Input::Peer { from, message: PeerMessage::Accept { index, .. } } => {
-                self.on_proposal(now, options, node, from, index)
+            Input::Peer { from, message: PeerMessage::Accept { index, commit_index, .. } } => {
+                self.on_proposal(now, options, node, from, index, commit_index)
             }
             Input::Peer { from, message: PeerMessage::AcceptDigest(ref accept) } => {
-                self.on_proposal(now, options, node, from, accept.index);
+                self.on_proposal(now, options, node, from, accept.index, accept.commit_index);
             }
             Input::Link { peer, up: false } => {
                 if let Some(last) = self.acknowledged.as_mut().filter(|last| last.leader == peer) {
@@ -100,10 +100,20 @@ impl LeaderContact {
     }
 
     /// Allows an election if the leader repeats the first uncommitted proposal after the commit index has been stuck
-    /// for two election timeouts.
-    fn on_proposal(&mut self, now: Time, options: &Options, node: &Node<AnyService>, from: NodeId, index: Index) {
+    /// for two election timeouts. A leader that reports no commit index is still recovering, and its first proposal may
+    /// follow entries that the member lacks.
+    fn on_proposal(
+        &mut self,
+        now: Time,
+        options: &Options,
+        node: &Node<AnyService>,
+        from: NodeId,
+        index: Index,
+        leader_commit_index: Index,
+    ) {
         let (commit_index, since) = self.commit_index_since;
-        let is_stuck = index == commit_index.next() && now.since(since) >= options.election_timeout.times(2);
+        let may_be_first = index == commit_index.next() || leader_commit_index == Index::ZERO;
+        let is_stuck = may_be_first && now.since(since) >= options.election_timeout.times(2);
         // The member may have committed the proposal since the last heartbeat.
         if is_stuck && index > node.status().commit_index {
             self.acknowledged.take_if(|last| last.leader == from);

@@ -60,7 +60,7 @@ use core::mem;
 /// Tracks whether the batches of this follower's leader become committed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderProgress {
-    /// The leader's view, and the first index that is not committed.
+    /// The leader's view, and the uncommitted index whose commit this follower waits for.
     awaited_commit: (View, Index),
     /// When this follower began to wait for the commit of the batch that `awaited_commit` identifies. If the follower
     /// has not accepted such a batch, this is the time of the last heartbeat.
@@ -103,10 +103,24 @@ impl Election {
 
     /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
     /// acknowledging that leader's heartbeats.
-    pub(super) fn track_leader_progress(&mut self, context: &StepContext, member: &Member, catch_up: &CatchUp) -> bool {
-        let next = (member.promised(), member.commit_index().next());
-        let is_uncommitted =
-            member.log().at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == member.promised());
+    pub(super) fn track_leader_progress(
+        &mut self,
+        context: &StepContext,
+        member: &Member,
+        catch_up: &CatchUp,
+        leader_commit_index: Index,
+    ) -> bool {
+        let view = member.promised();
+        let is_accepted = |index: &Index| member.log().acceptance(*index).is_some_and(|(accepted, _)| accepted == view);
+        let mut awaited_index = member.commit_index().next();
+        // A leader reports no commit index until it has recovered. So this follower may lack entries that the leader
+        // has committed and does not propose again. The follower then waits for the first one that is proposed.
+        if leader_commit_index == Index::ZERO {
+            let mut uncommitted = (awaited_index.0..=member.log().last().0).map(Index);
+            awaited_index = uncommitted.find(is_accepted).unwrap_or(awaited_index);
+        }
+        let next = (view, awaited_index);
+        let is_uncommitted = is_accepted(&awaited_index);
         // A member whose own disk stalls never gives up on its leader, because it could not vote for another one.
         if next != self.leader_progress.awaited_commit || !is_uncommitted || is_disk_stalled(context, member, catch_up)
         {
@@ -158,8 +172,8 @@ impl Election {
     /// acknowledged.
     #[inline]
     pub(crate) fn ignores_leader(&self, member: &Member, view: View, now: Time) -> bool {
-        now < self.leader_progress.ignores_leader_until
-            && self.leader_progress.awaited_commit == (view, member.commit_index().next())
+        let (awaited_view, awaited_index) = self.leader_progress.awaited_commit;
+        now < self.leader_progress.ignores_leader_until && awaited_view == view && awaited_index > member.commit_index()
     }
 
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.

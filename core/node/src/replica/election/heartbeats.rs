@@ -93,7 +93,7 @@ impl Replica {
         }
         self.adopt_view(context, view, Some(view.node));
         self.election.handover_backoff.observe_leader(context.now, from, self.member.role_of(from));
-        if self.election.track_leader_progress(context, &self.member, &self.catch_up) {
+        if self.election.track_leader_progress(context, &self.member, &self.catch_up, commit.commit_index()) {
             return self.learn_commit_index(context, commit);
         }
         assert!(
