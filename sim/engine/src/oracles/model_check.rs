@@ -171,7 +171,8 @@ impl ModelCheck {
         let changes = self.model.changes_in(at, Revision(u64::MAX));
         let bytes: u64 = changes.iter().map(|change| change.history_bytes()).sum();
         let configurations = event.scenario.configurations().expect("the scenario has been checked");
-        self.loaded_at.get(&id).is_some_and(|loaded_at| at <= *loaded_at)
+        // A restored cluster begins without a history.
+        self.loaded_at.get(&id).copied().max(self.restored_revision).is_some_and(|loaded_at| at <= loaded_at)
             || bytes > event.scenario.cluster.size_limits.compacted_bytes.min(AGELESS_COMPACTED_BYTES)
             || configurations.iter().any(|configuration| bytes > configuration.history_bytes())
     }

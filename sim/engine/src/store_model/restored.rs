@@ -102,8 +102,8 @@ impl State {
     }
 
     fn has_same_leases(&self, store: &Store) -> bool {
-        // A store removes only a few expired leases in each batch, and no longer lists the others. An archive has such a
-        // lease until its removal, together with its keys. So only live leases are compared.
+        // A store removes only a few expired leases in each batch, and no longer lists the others. An archive has such
+        // a lease until its removal, together with its keys. So only live leases are compared.
         let awaits_removal = |id: &LeaseId| self.leases.get(id).is_some_and(|lease| lease.end <= self.log_time);
         let mut live = self.leases.iter().filter(|(_, lease)| lease.end > self.log_time);
         store.leases().filter(|id| !awaits_removal(id)).eq(live.clone().map(|(id, _)| *id))

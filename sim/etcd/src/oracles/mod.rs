@@ -84,8 +84,8 @@ struct Call {
     /// The number of consecutive samples since the last reply that have found the gateway idle although a reply was
     /// due.
     idle_samples: u8,
-    /// The time, on the member's clock, by which the gateway has to reject the call. Set while the member has no
-    /// leader.
+    /// The simulated time by which the gateway has to reject the call. Set once the member has had no leader for the
+    /// grace period.
     rejection_due: Option<Time>,
     /// For `RangeStream`: the entries of the chunks so far. `None` after the last chunk.
     pairs: Option<Vec<KeyValue>>,

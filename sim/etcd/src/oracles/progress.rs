@@ -31,6 +31,8 @@ const WATCH_BACKOFF_MAX: Nanos = Nanos::secs(2);
 /// How long an unavailable member holds calls, because an election may complete meanwhile. The first time is for other
 /// clients, and the second for etcd's Go client.
 const GRACE_PERIODS: [Nanos; 2] = [Nanos::secs(3), Nanos::millis(500)];
+/// The gateway's time may be ahead of the oracle's, because each reading of a simulated clock adds a nanosecond.
+const CLOCK_READING_ERROR: Nanos = Nanos::micros(1);
 /// After the grace period, the member may take this long to reject a call.
 const REJECTION_DELAY_MAX: Nanos = Nanos::secs(1);
 /// The only error after which etcd's Go client retries a write.
@@ -63,7 +65,7 @@ impl EtcdCheck {
         delay_causes.unavailable_at = Some(event.now);
         let duration = event.cluster.local_time(id).since(since);
         for (may_reject_at, grace_period) in delay_causes.may_reject_at.iter_mut().zip(GRACE_PERIODS) {
-            if duration >= grace_period || reason == Unavailable::Starting {
+            if duration + CLOCK_READING_ERROR >= grace_period || reason == Unavailable::Starting {
                 *may_reject_at = Some(event.now);
             }
         }
@@ -115,8 +117,11 @@ impl EtcdCheck {
         };
         let now = event.cluster.local_time(node);
         let grace_period = GRACE_PERIODS[usize::from(context.options.is_go_client)];
-        let due = *call.rejection_due.get_or_insert(now.max(local_since + grace_period) + REJECTION_DELAY_MAX);
-        if now <= due {
+        if now < local_since + grace_period {
+            return Ok(());
+        }
+        // The delay is measured in simulated time, because the member's clock may jump past it.
+        if event.now <= *call.rejection_due.get_or_insert(event.now + REJECTION_DELAY_MAX) {
             return Ok(());
         }
         let text =

@@ -86,7 +86,7 @@ fn a_long_run_shows_the_latest_etcd_calls() {
     let scenario = parse("workload ops=40 etcd_clients=1\nat 1900ms c0 put last v\nrun 2s\nliveness off");
     let explanation = narrate(&mut world(), "a test", &scenario, None).text;
     let mut rest = explanation.as_str();
-    for part in ["operations answered", " (etcd ", ") -> ", "c0 put last v", "ends: ok"] {
+    for part in ["operations completed", " (etcd ", ") -> ", "c0 put last v", "ends: ok"] {
         rest = rest.split_once(part).unwrap_or_else(|| panic!("{part:?} is missing or out of order:\n{explanation}")).1;
     }
 }
