@@ -5,7 +5,7 @@ use crate::{
     diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, diagnose, format_duration, hint::Hint, merge_cluster_wide},
     health::{ClusterHealth, TestCommitError, no_leader_error},
     lost_quorum::{lost_quorum, takeover},
-    members::{PolledMember, from_overview, leader, statuses},
+    members::{PolledMember, from_overview, leader, query_skipped_endpoints, statuses},
     survival::ClusterSurvival,
 };
 use iosdb_config::ConfigError;
@@ -16,12 +16,45 @@ use iosdb_server::{
 };
 use serde_json::{Value, json};
 
+const RECOVER_FIRST_HINT: &str = "recover the cluster first. This member can join once the cluster has a leader";
+
 /// Polls the members, makes a test commit, and returns the results with their diagnostics.
 pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Diagnostic>), ConfigError> {
-    let health = ClusterHealth::check(cluster)?;
+    let mut health = ClusterHealth::check(cluster)?;
+    let silent_endpoints = query_skipped_endpoints(cluster, &mut health.members);
     let quorum_loss = if health.test_commit_latency.is_err() { lost_quorum(cluster, &health.members) } else { None };
-    let diagnostics = all_diagnostics(&health.members, &health.test_commit_latency, quorum_loss);
+    let mut diagnostics = all_diagnostics(&health.members, &health.test_commit_latency, quorum_loss);
+    diagnostics.extend(unchecked_endpoints(&silent_endpoints));
     Ok((health, diagnostics))
+}
+
+/// A warning about given endpoints that do not respond, and that belong to no member in the report.
+fn unchecked_endpoints(unchecked: &[String]) -> Option<Diagnostic> {
+    if unchecked.is_empty() {
+        return None;
+    }
+    let description =
+        format!("these endpoints were not checked, because no member responded there: {}", unchecked.join(", "));
+    let hint = "if a member should run at such an address, read its log, and check that `ios member ls` lists it. \
+        Otherwise remove the address from --endpoints";
+    Some(Diagnostic::new(MEMBER_DOWN, None, description, hint.into()).into_warning())
+}
+
+/// The diagnostics of `ios status`: those of the members, preceded by that of a permanently lost quorum.
+pub fn status_diagnostics(cluster: &Cluster, members: &[PolledMember]) -> Vec<Diagnostic> {
+    with_quorum_loss(diagnose(members), lost_quorum(cluster, members))
+}
+
+/// Replacing a member needs a quorum. So if the quorum is lost, the recovery of the cluster is the only last resort.
+fn with_quorum_loss(diagnostics: Vec<Diagnostic>, quorum_loss: Option<Diagnostic>) -> Vec<Diagnostic> {
+    let Some(quorum_loss) = quorum_loss else { return diagnostics };
+    let member_diagnostics = diagnostics.into_iter().map(|diagnostic| match diagnostic.name {
+        name if name == QUARANTINED.name => {
+            Diagnostic::new(name, diagnostic.member, diagnostic.description, RECOVER_FIRST_HINT.into())
+        }
+        _ => diagnostic.without_last_resorts(),
+    });
+    [quorum_loss].into_iter().chain(member_diagnostics).collect()
 }
 
 /// The diagnostics that a member shows in its web console. Unlike `ios doctor`, this function makes no test commit,
@@ -53,7 +86,7 @@ fn all_diagnostics(
     for diagnostic in
         member_diagnostics.iter_mut().filter(|diagnostic| quorum_loss.is_some() && diagnostic.name == QUARANTINED.name)
     {
-        let hint = "recover the cluster first. This member can join once the cluster has a leader".into();
+        let hint = RECOVER_FIRST_HINT.into();
         *diagnostic = Diagnostic::new(diagnostic.name, diagnostic.member, diagnostic.description.clone(), hint);
     }
     let commit_error = commit_latency.as_ref().err().filter(|_| !is_taken_over);
@@ -214,5 +247,44 @@ mod tests {
         let commit_latency = Ok(Nanos::millis(1));
         let text = summary(&all_diagnostics(&members, &commit_latency, None), &members, &commit_latency);
         assert_eq!(text, "no problems found; 2 members checked; n0 leads, and a commit took 1.0ms");
+    }
+
+    #[test]
+    fn an_endpoint_that_was_not_checked_is_reported() {
+        assert_eq!(unchecked_endpoints(&[]), None);
+        let diagnostic = unchecked_endpoints(&["127.0.0.1:8081".to_owned()]).unwrap();
+        assert!(diagnostic.description.ends_with("responded there: 127.0.0.1:8081"), "{diagnostic:?}");
+    }
+
+    #[test]
+    fn without_a_quorum_the_status_offers_the_takeover_instead_of_a_replacement() {
+        let survivor = member(0, |report| {
+            report.status.role = ReportedRole::PreCandidate;
+            report.status.leader = None;
+            report.status.reachable = vec![NodeId(0)];
+        });
+        let mut members = [survivor, unresponsive_member(1)];
+        members[1].start.as_mut().unwrap().is_blank = true;
+        let last_resorts =
+            |quorum_loss| last_resorts_section(&with_quorum_loss(diagnose(&members), quorum_loss), &members).unwrap();
+        assert!(last_resorts(None).contains("--replace"));
+        let text = last_resorts(Some(no_commit_diagnostic(&members, &no_leader_error(&members))));
+        assert!(text.contains("recover takeover") && !text.contains("--replace"), "{text}");
+    }
+
+    #[test]
+    fn replacing_a_member_with_etcdctl_is_said_to_need_a_quorum() {
+        let mut members = [member(1, |report| report.status.reachable = vec![NodeId(1)]), unresponsive_member(0)];
+        let start = members[1].start.as_mut().unwrap();
+        start.is_local = false;
+        start.startup_options.config = iosdb_core::message::StartupOptions::ETCD_FLAGS.to_owned();
+        let text = last_resorts_section(&diagnose(&members), &members).unwrap();
+        assert!(text.contains("member remove") && text.contains("steps for a takeover"), "{text}");
+    }
+
+    #[test]
+    fn an_unknown_address_that_does_not_respond_suggests_endpoints() {
+        let members = [PolledMember { node: None, start: None, ..unresponsive_member(0) }];
+        assert!(diagnose(&members)[0].next_step.contains("--endpoints"));
     }
 }

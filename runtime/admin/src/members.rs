@@ -20,7 +20,7 @@ use iosdb_core::{
 };
 use iosdb_engine_client::{
     MemberError,
-    driver::{Race, RequestError, send_request},
+    driver::{Race, RequestError, send_request, send_request_without_login},
 };
 use iosdb_net::{
     clock::{Clock, unix_ns},
@@ -231,6 +231,27 @@ pub fn query_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     Ok(members)
 }
 
+/// Queries the given endpoints that [`query_all`] has left out, because they were slow or belong to no current member.
+/// Adds the members that it finds to `members`, and returns the endpoints that do not respond.
+pub(crate) fn query_skipped_endpoints(cluster: &Cluster, members: &mut Vec<PolledMember>) -> Vec<String> {
+    let is_skipped = |endpoint: &&String| members.iter().all(|member| member.endpoint != **endpoint);
+    let skipped = cluster.endpoints.iter().filter(is_skipped).cloned().collect();
+    add_late_members(members, query_each(skipped, cluster))
+}
+
+fn add_late_members(members: &mut Vec<PolledMember>, late_members: Vec<PolledMember>) -> Vec<String> {
+    let mut silent_endpoints = Vec::new();
+    for mut member in late_members {
+        if member.response.is_err() {
+            silent_endpoints.push(member.endpoint);
+        } else if members.iter().all(|known| known.identity() != member.identity()) {
+            member.start = find_start_info(&[], &member);
+            members.push(member);
+        }
+    }
+    silent_endpoints
+}
+
 /// Converts the result of a cluster-wide query, in which one member has requested the reports of all others. The web
 /// console uses this. No member counts as local, because the user's browser may be on any machine. A member is left out
 /// if it is running but has no link to the querying member, because the querying member already reports the missing
@@ -354,7 +375,11 @@ impl PolledMember {
         let started: Time = clock.now();
         let started_ns: u64 = unix_ns();
         let timeout = cluster.member_timeout();
-        let result = send_request(cluster.at(&endpoint), &ClientRequest::new(1, request), timeout);
+        let target = cluster.at(&endpoint);
+        let request = ClientRequest::new(1, request);
+        let result = or_quarantine_report(send_request(target.clone(), &request, timeout), || {
+            send_request_without_login(&target, &request, timeout)
+        });
         let is_connected = !matches!(result, Err(RequestError::NotDelivered(_)));
         let response = match result {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),
@@ -447,6 +472,24 @@ impl PolledMember {
     }
 }
 
+/// A member in quarantine cannot check a password, and closes the connection of a client that logs in. So after such a
+/// failure, this repeats the request without a login. Only a report of a quarantine replaces the first result. The
+/// member still decides whether an anonymous caller may read its report.
+fn or_quarantine_report(
+    result: Result<ClientResponse, RequestError>,
+    send_without_login: impl FnOnce() -> Result<ClientResponse, RequestError>,
+) -> Result<ClientResponse, RequestError> {
+    if !matches!(result, Err(RequestError::NoResponse(MemberError::Closed))) {
+        return result;
+    }
+    match send_without_login() {
+        Ok(ClientResponse::Report { report, tag }) if report.status.role == ReportedRole::Quarantined => {
+            Ok(ClientResponse::Report { report, tag })
+        }
+        _ => result,
+    }
+}
+
 /// The text of an error without its errno.
 fn without_errno(error: &MemberError) -> String {
     let text = error.to_string();
@@ -505,4 +548,31 @@ pub fn is_reader(members: &[PolledMember], node: NodeId) -> bool {
 /// Member names separated by commas, for use in a sentence or an option.
 pub fn member_names(nodes: NodeSet) -> String {
     nodes.iter().map(|node| node.to_string()).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::{member, unresponsive_member};
+
+    #[test]
+    fn a_quarantine_is_reported_although_the_login_fails() {
+        let closed = || Err(RequestError::NoResponse(MemberError::Closed));
+        let report_with = |role| {
+            let report = member(1, |report| report.status.role = role).response.unwrap();
+            Ok(ClientResponse::Report { tag: 1, report: Box::new(report) })
+        };
+        assert!(or_quarantine_report(closed(), || report_with(ReportedRole::Quarantined)).is_ok());
+        assert!(or_quarantine_report(closed(), || report_with(ReportedRole::Follower)).is_err());
+        let timed_out = Err(RequestError::NoResponse(MemberError::TimedOut));
+        assert!(or_quarantine_report(timed_out, || panic!("a hung member must not be queried twice")).is_err());
+    }
+
+    #[test]
+    fn a_skipped_endpoint_is_checked_or_returned() {
+        let mut members = vec![member(0, |_| ())];
+        let late_members = vec![member(0, |_| ()), member(1, |_| ()), unresponsive_member(2)];
+        assert_eq!(add_late_members(&mut members, late_members), ["127.0.0.1:8082"]);
+        assert_eq!(Vec::from_iter(members.iter().map(PolledMember::name)), ["n0", "n1"]);
+    }
 }

@@ -6,8 +6,8 @@ use crate::{
     process::output::{format_duration, format_size, format_table, print_bytes, print_line},
 };
 use iosdb_admin::{
-    diagnosis::{Diagnostic, diagnose, last_resorts_section, merge_cluster_wide},
-    doctor::last_resorts_to_json,
+    diagnosis::{Diagnostic, last_resorts_section, merge_cluster_wide},
+    doctor::{last_resorts_to_json, status_diagnostics},
     members::{PolledMember, is_embedded, placement, query_all, statuses},
 };
 use iosdb_core::{
@@ -20,7 +20,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let members = query_all(&global.cluster())?;
     super::check_access(&members)?;
     super::report_relayed_members(global, &members)?;
-    let diagnostics = diagnose(&members);
+    let diagnostics = status_diagnostics(&global.cluster(), &members);
     let report = StatusReport { members: &members, diagnostics: &diagnostics };
     match global.output.unwrap_or(Format::Table) {
         Format::Json => print_line(report.to_json())?,
@@ -81,8 +81,9 @@ impl StatusReport<'_> {
     }
 
     fn problems(&self) -> impl Iterator<Item = Diagnostic> {
-        merge_cluster_wide((0..self.members.len()).filter_map(|position| self.first_problem_of(position).cloned()))
-            .into_iter()
+        let of_cluster = self.diagnostics.iter().filter(|diagnostic| diagnostic.member.is_none());
+        let of_members = (0..self.members.len()).filter_map(|position| self.first_problem_of(position));
+        merge_cluster_wide(of_cluster.chain(of_members).cloned()).into_iter()
     }
 
     /// A table of the first `column_count` columns, then the problems.
@@ -253,7 +254,10 @@ fn program_versions(member: &PolledMember) -> Option<(u32, u32)> {
 mod tests {
     use super::*;
     use expect_test::expect;
-    use iosdb_admin::sample::{member, unresponsive_member};
+    use iosdb_admin::{
+        diagnosis::diagnose,
+        sample::{member, unresponsive_member},
+    };
     use iosdb_core::{NodeId, View};
 
     fn exit_code(members: &[PolledMember]) -> Exit {

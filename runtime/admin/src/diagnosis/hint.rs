@@ -2,7 +2,7 @@
 
 use super::{LastResort, statuses};
 use crate::{
-    members::{PolledMember, StartInfo, is_embedded, uses_etcd_flags},
+    members::{PolledMember, StartInfo, is_embedded, leader, uses_etcd_flags},
     package,
     serve_command::{ProcessManager, stateful_set_pod},
 };
@@ -183,9 +183,14 @@ pub fn or_without_data(mut hint: Hint, member: &PolledMember, members: &[PolledM
 fn replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
     let id = id_argument(member);
     if uses_etcd_flags(member, members) {
-        return "if its data is lost, replace the member. Run `etcdctl member remove` and `etcdctl member add` for it. \
-            Then start it with an empty directory and --initial-cluster-state=existing"
-            .into();
+        let mut text = "if its data is lost, replace the member. Run `etcdctl member remove` and `etcdctl member add` \
+            for it. Then start it with an empty directory and --initial-cluster-state=existing"
+            .to_owned();
+        if leader(members).is_none() {
+            text += ". Both commands need a quorum. If too many members are permanently lost, `ios doctor` prints the \
+                steps for a takeover";
+        }
+        return text.into();
     }
     if is_bootstrap_incomplete(members) {
         return REBUILD_PROCEDURE.into();

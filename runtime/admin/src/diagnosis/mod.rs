@@ -74,6 +74,10 @@ impl Diagnostic {
         Self { is_current: false, ..self }
     }
 
+    pub(crate) fn without_last_resorts(self) -> Self {
+        Self { last_resorts: Vec::new(), ..self }
+    }
+
     /// What to do if the next step cannot help. These procedures can lose data.
     pub fn last_resorts(&self) -> &[LastResort] {
         &self.last_resorts
@@ -370,6 +374,9 @@ fn unresponsive(member: &PolledMember, error: &ReportError, members: &[PolledMem
     } else if statuses(members).next().is_none() {
         // No member responds, so nothing more is known. The hint does not mention a lost disk, because a new disk would
         // have no cluster to join.
+        if member.node.is_none() {
+            hint.text += ". If the cluster runs at other addresses, pass them with --endpoints";
+        }
     } else if members
         .iter()
         .any(|other| other.response.as_ref().is_ok_and(|report| report.host.loopback_peer_address.is_some()))

@@ -84,6 +84,16 @@ pub fn send_request(
     if may_repeat { reconnecting(timeout, attempt, is_hang_up) } else { attempt(timeout) }
 }
 
+/// Sends one request as an anonymous caller, even if the process has default credentials. This reaches a node that
+/// cannot check passwords, such as one in quarantine.
+pub fn send_request_without_login(
+    target: &Target,
+    request: &ClientRequest,
+    timeout: Nanos,
+) -> Result<ClientResponse, RequestError> {
+    DirectConnection::open(target, timeout).map_err(RequestError::NotDelivered)?.send_request(request)
+}
+
 /// Calls `attempt` with the remaining time. A load balancer may choose a dead or frozen member. So another attempt
 /// begins after a hang-up, or in parallel if an attempt gets no response for a while.
 fn reconnecting<T: Send + 'static, E: Send + 'static>(

@@ -35,7 +35,7 @@ mod shared_connection;
 pub(crate) use direct::FIRST_TIMEOUT;
 pub use direct::{
     DirectConnection, RequestError, Target, connect, find_cluster, query_member, query_report, query_status,
-    send_request,
+    send_request, send_request_without_login,
 };
 pub use login::{allow_plaintext_passwords, set_default_credentials};
 pub use race::Race;
