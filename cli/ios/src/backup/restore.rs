@@ -5,7 +5,7 @@ use crate::{
     connection::{self, point_in_time::PointInTime},
     exit::{CommandError, Exit},
     options::Global,
-    process::output::print_notice,
+    process::output::{format_count, print_notice},
     quota::RestoreCheck,
     server::{
         etcd_data,
@@ -64,12 +64,12 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     print_notice(source);
     if leases > 0 {
         let lease_handling = match policy {
-            RestoredLeases::Keep => {
-                "are kept, with new lease ids and restarted TTLs; to leave them out, use --drop-leases"
-            }
-            RestoredLeases::Drop => "are left out",
+            RestoredLeases::Keep => "kept, with new lease ids and restarted TTLs; to leave them out, use --drop-leases",
+            RestoredLeases::Drop => "left out",
         };
-        print_notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));
+        let verb = if leases == 1 { "is" } else { "are" };
+        let leases = format_count(leases, "lease");
+        print_notice(format_args!("{leases} with {} {verb} {lease_handling}", format_count(leased_keys, "key")));
     }
     // Warn about other clusters in the directory, because the operator may have chosen the wrong one. Ancestors of the
     // restored cluster are expected there, so they cause no warning.
@@ -167,7 +167,9 @@ fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandErr
     let revision = backup.head.revision;
     let source = describe_backup_origin(&backup.file, &backup.head, backup.state.service().auth_status().is_enabled);
     etcd_data::stage_backup(data, backup, archive.configuration)?;
-    print_notice(format_args!("restored {keys} keys and {leases} leases, as of revision {revision}\n{source}"));
+    let keys = format_count(keys, "key");
+    let leases = format_count(leases, "lease");
+    print_notice(format_args!("restored {keys} and {leases}, as of revision {revision}\n{source}"));
     print_notice("start `ios etcd` on this directory. All members need the same backup and the same --initial-cluster");
     Ok(Exit::Ok)
 }

@@ -11,7 +11,7 @@ use crate::{
     exit::{CommandError, Exit},
     kv_commands::arguments::Etcd,
     options::{Format, Global},
-    process::output::{format_size, print_bytes, print_line},
+    process::output::{format_count, format_size, print_bytes, print_line},
     quota::Need,
 };
 use clap::{ArgGroup, Args};
@@ -74,9 +74,11 @@ fn to_text(inventory: &Inventory, target: &Target, verdict: &Verdict) -> String 
     };
     let mut lines = vec![
         format!(
-            "etcd      {keys} keys, {leases} leases, {} users and {} roles, as of revision {revision}",
-            access.users.len(),
-            access.roles.len()
+            "etcd      {}, {}, {} and {}, as of revision {revision}",
+            format_count(keys, "key"),
+            format_count(leases, "lease"),
+            format_count(access.users.len(), "user"),
+            format_count(access.roles.len(), "role")
         ),
         format!("data      {} in Ios", format_size(*state_bytes)),
         format!("settings  {}", target.origin),

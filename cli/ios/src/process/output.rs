@@ -131,6 +131,13 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
+/// A number with a noun that has a regular plural, such as "1 lease" or "2 leases".
+pub fn format_count(count: impl Display, noun: &str) -> String {
+    let count = count.to_string();
+    let ending = if count == "1" { "" } else { "s" };
+    format!("{count} {noun}{ending}")
+}
+
 /// Rows of left-aligned columns, two spaces apart. Columns are at least `widths` wide; wider cells enlarge `widths`, so
 /// that a table can be printed in several parts.
 pub fn align_columns(widths: &mut [usize], rows: &[Vec<String>]) -> String {
@@ -175,5 +182,10 @@ mod tests {
         let key = "k".repeat(70_000);
         let rows = [vec![key.clone(), "1".to_owned()], vec!["a".to_owned(), "2".to_owned()]];
         assert_eq!(format_table(&["KEY", "VALUE"], &rows), format!("KEY  VALUE\n{key}  1\na    2\n"));
+    }
+
+    #[test]
+    fn only_a_count_of_one_is_singular() {
+        assert_eq!([0, 1, 11].map(|count| format_count(count, "lease")), ["0 leases", "1 lease", "11 leases"]);
     }
 }

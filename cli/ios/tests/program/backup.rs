@@ -210,7 +210,7 @@ fn keys_with_leases_are_restored_under_new_lease_ids_unless_they_are_dropped() {
 
     assert_eq!(restore_cluster(1, &file, &["--drop-leases"]).ios(&["ls"]), "plain, 1\n");
     let TextOutput { stderr, .. } = restore(&unformatted_cluster(1), 0, &file, &["--drop-leases"]);
-    assert!(stderr.contains("1 leases with 1 keys are left out"), "{stderr}");
+    assert!(stderr.contains("1 lease with 1 key is left out"), "{stderr}");
 }
 
 #[test]

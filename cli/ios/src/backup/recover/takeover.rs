@@ -175,8 +175,8 @@ fn print_rejoin_commands(
         print_notice(match name {
             Some(name) => format!(
                 "to bring {name} back: stop it, move its `member` directory away, and run the command below. Then \
-                 start it with the settings that the command prints:\n  etcdctl --endpoints={endpoint} member add {} \
-                 --peer-urls={}",
+                 start it with the settings that the command prints. If authentication is enabled, add --user to \
+                 the command:\n  etcdctl --endpoints={endpoint} member add {} --peer-urls={}",
                 quoted(name),
                 quoted(&peer_urls.join(","))
             ),
