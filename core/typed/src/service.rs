@@ -247,6 +247,8 @@ impl<M: StateMachine> Typed<M> {
                  Either `apply`, `load` or the type has changed without a new `VERSION`, or a change does not wait for \
                  `context.version`, or the code is not deterministic. The data on disk is unchanged.\n\
                  - If you have changed the program, start this member with the previous one.\n\
+                 - If you have just gone back to the previous program, delete only the file `state-digest` in the data \
+                 directory, and start again. The member's state is still compared with the other members.\n\
                  - If a majority of the members already runs the changed program, empty the data directory of this \
                  member, and start it with `join`.\n\
                  - To accept the new state instead, run all members once with `Config::check_replay` set to false",

@@ -29,8 +29,13 @@ const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 
 /// Copies the state of a member that has reached `revision` to `path`. The copy is written to a temporary file, which
-/// is renamed only when it is durable.
-pub(crate) fn take(access: &Cluster, revision: Revision, path: &Path) -> Result<(), Error> {
+/// is renamed only when it is durable and has passed `check`. So a bad copy never replaces an earlier backup.
+pub(crate) fn take(
+    access: &Cluster,
+    revision: Revision,
+    path: &Path,
+    check: impl Fn(&Path) -> Result<(), Error>,
+) -> Result<(), Error> {
     let path = &fs::canonicalize(path).unwrap_or(path.to_owned());
     if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file() || metadata.len() > 0 && !is_backup(path)) {
         return Err(Error::Backup(format!("{} exists and is not a backup. Choose another name", path.display())));
@@ -41,7 +46,8 @@ pub(crate) fn take(access: &Cluster, revision: Revision, path: &Path) -> Result<
     let temporary_path =
         path.with_added_extension(format!("{}.part", iosdb_net::random().map_err(write_error(path))? as u32));
     backup::copy_from_any(access, cluster, revision, |source| {
-        copy(source, access, cluster, &temporary_path, path).inspect_err(|_| _ = fs::remove_file(&temporary_path))
+        copy(source, access, cluster, &temporary_path, path, &check)
+            .inspect_err(|_| _ = fs::remove_file(&temporary_path))
     })
 }
 
@@ -51,6 +57,7 @@ fn copy(
     cluster: ClusterId,
     temporary_path: &Path,
     path: &Path,
+    check: impl Fn(&Path) -> Result<(), Error>,
 ) -> Result<(), CopyError<Error>> {
     let fatal = |error| CopyError::Fatal(write_error(path)(error));
     let file = File::options().write(true).create_new(true).mode(0o600).open(temporary_path).map_err(fatal)?;
@@ -73,8 +80,9 @@ fn copy(
     write(&line).map_err(fatal)?;
     snapshot.for_each_block(|block| write(&encoder.block(block).map_err(not_a_snapshot)?).map_err(fatal))?;
     write(&encoder.finish().map_err(not_a_snapshot)?).map_err(fatal)?;
-    let renamed = output.finish().and_then(File::sync_all).and_then(|()| fs::rename(temporary_path, path));
-    renamed.and_then(|()| sync_parent(path)).map_err(fatal)
+    output.finish().and_then(File::sync_all).map_err(fatal)?;
+    check(temporary_path).map_err(CopyError::Fatal)?;
+    fs::rename(temporary_path, path).and_then(|()| sync_parent(path)).map_err(fatal)
 }
 
 fn write_error(path: &Path) -> impl Fn(io::Error) -> Error {

@@ -204,8 +204,8 @@ impl<M: StateMachine> Client<M> {
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), Error> {
         let revision = block_on(self.send(Access::Read, Request::Revision))?.revision;
         let configuration = Configuration::new(self.members()?.in_force.draft).map_err(Error::invalid)?;
-        backup::take(&self.cluster, revision, path.as_ref())?;
-        backup::read::<M>(path.as_ref(), &configuration).map(drop)
+        let check = |copy: &Path| backup::read::<M>(copy, &configuration).map(drop);
+        backup::take(&self.cluster, revision, path.as_ref(), check)
     }
 
     async fn send(&self, access: Access, request: Request<M>) -> Result<EncodedReply, Error> {

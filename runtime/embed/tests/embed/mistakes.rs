@@ -103,6 +103,7 @@ fn a_backup_that_cannot_be_restored_is_an_error() {
     let member = site.start::<Partial>(0, Start::Bootstrap).unwrap();
     member.propose(()).unwrap();
     assert_fails(member.backup(site.path("backup")), "missing field `text`");
+    assert!(!site.path("backup").exists(), "a copy that cannot be loaded would replace an earlier backup");
 }
 
 #[test]
