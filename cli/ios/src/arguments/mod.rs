@@ -302,6 +302,8 @@ pub enum Command {
     ///    missing keys to the cluster.
     ///
     /// 3. Move the old data directory aside. Start the member as a service, or with `--join HOST:PORT --replace`.
+    ///
+    /// The member then rejoins the cluster with the data of the other members.
     #[command(subcommand)]
     #[command(
         before_help = "To continue from one member, run this on the member with the newest data, which `ios doctor` \

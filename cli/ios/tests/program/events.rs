@@ -23,7 +23,7 @@ fn a_lost_quorum_is_explained_while_it_lasts_and_after_all_members_have_restarte
     await_event(&cluster, second, "was elected");
     let third = 3 - first - second;
     cluster.kill(third);
-    await_event(&cluster, second, "has no leader, so its writes stop");
+    await_event(&cluster, second, "has no leader, so it cannot serve writes");
     let (code, text) = run_events(&cluster, &[]);
     assert!(code == 8 && text.contains(&format!("the events of n{third} are missing")), "{text}");
 
@@ -33,7 +33,7 @@ fn a_lost_quorum_is_explained_while_it_lasts_and_after_all_members_have_restarte
     cluster.wait(second);
     [second, third].into_iter().for_each(|id| cluster.start_member(id));
     for text in
-        ["lost the quorum: it reaches 1 of 3", "reaches a quorum again", "stopped on request", "after it stopped"]
+        ["lost the quorum: it can reach only 1 of 3", "regained the quorum", "stopped on request", "after it stopped"]
     {
         await_event(&cluster, second, text);
     }
@@ -43,7 +43,9 @@ fn a_lost_quorum_is_explained_while_it_lasts_and_after_all_members_have_restarte
     );
     assert!(!run_events(&cluster, &["--to", "1h"]).1.contains("started"));
     let errors = run_events(&cluster, &["--errors"]).1;
-    assert!(errors.contains("lost the quorum") && errors.contains("a quorum again") && !errors.contains("started"));
+    assert!(
+        errors.contains("lost the quorum") && errors.contains("regained the quorum") && !errors.contains("started")
+    );
     assert_eq!(run_events(&cluster, &["--from", "17"]).0, 2);
 }
 
@@ -79,9 +81,9 @@ fn corrupted_event_file_is_reported_once() {
             std::fs::write(cluster.files_directory(0).join("events"), vec![7; 128 << 10]).unwrap();
         }
         cluster.start_member(0);
-        await_event(&cluster, 0, "file events damaged");
+        await_event(&cluster, 0, "corruption in its event log");
     }
-    assert_eq!(run_events(&cluster, &[]).1.matches("file events damaged").count(), 1);
+    assert_eq!(run_events(&cluster, &[]).1.matches("corruption in its event log").count(), 1);
 }
 
 #[test]

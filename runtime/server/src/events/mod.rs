@@ -92,7 +92,7 @@ impl EventLog {
         };
         log.record("start", level, format!("started version {VERSION}{after}"));
         if log.file.was_corrupted {
-            let text = "found its file events damaged, so earlier events may be missing";
+            let text = "found corruption in its event log, so earlier events may be missing";
             tracing::warn!("this member {text}");
             log.record("repair", WARNING, text.into());
         }
@@ -133,7 +133,7 @@ impl EventLog {
         let delay = self.next_check_at.replace(monitor.deadline()).map_or(Nanos::ZERO, |due| now.since(due));
         if delay >= REPORTED_WAIT_MIN {
             let text =
-                format!("did not run for {}: it was suspended, or short of processor or memory", format_rounded(delay));
+                format!("did not run for {}: it was suspended, or short of CPU time or memory", format_rounded(delay));
             self.record_past(delay, "pause", WARNING, text);
         }
         for (condition, age) in monitor.confirmed_conditions() {
@@ -173,8 +173,8 @@ impl EventLog {
             NodeEvent::PreVoteStarted { .. } if self.leaderless_period.reason.is_none() => {
                 self.leaderless_period.reason =
                     self.leader.or(self.leaderless_period.previous).map(|old| match node.is_linked(old) {
-                        _ if old == node.id() => "nobody has led since it stepped down".into(),
-                        true => format!("the leader {old} fell silent"),
+                        _ if old == node.id() => "there has been no leader since it stepped down".into(),
+                        true => format!("the leader {old} stopped responding"),
                         false => format!("the link to the leader {old} broke"),
                     });
             }
@@ -192,7 +192,7 @@ impl EventLog {
                 self.record_unless_repeated("request", INFO, format!("was asked for {requested} by {caller}"));
             }
             NodeEvent::LinkRejected { peer, reason } => {
-                self.record_unless_repeated("link", WARNING, format!("its link with {peer} is refused: {reason}"));
+                self.record_unless_repeated("link", WARNING, format!("its link to {peer} was rejected: {reason}"));
             }
             NodeEvent::Slow { queue, sync, consensus, .. } => {
                 let (wait, cause) = (*queue, "in the queue").max((*sync, "for its disk"));
@@ -202,10 +202,14 @@ impl EventLog {
                 }
             }
             NodeEvent::Corrupted { file } => {
-                self.record_unless_repeated("repair", WARNING, format!("found its file {file} damaged or missing"));
+                self.record_unless_repeated(
+                    "repair",
+                    WARNING,
+                    format!("found that its file {file} is corrupted or missing"),
+                );
             }
             NodeEvent::Installed { .. } => {
-                self.record("repair", INFO, "caught up by a snapshot of another member".into())
+                self.record("repair", INFO, "caught up by loading a snapshot from another member".into())
             }
             _ => {}
         }
@@ -241,7 +245,11 @@ impl EventLog {
         for peer in &status.members {
             if status.reachable.contains(peer) {
                 if let Some(Some(since)) = self.links.insert(*peer, None) {
-                    self.record("link", OK, format!("reaches {peer} again after {}", format_rounded(now.since(since))));
+                    self.record(
+                        "link",
+                        OK,
+                        format!("restored its link to {peer} after {}", format_rounded(now.since(since))),
+                    );
                 }
             } else if let Some(lost_at @ None) = self.links.get_mut(peer) {
                 *lost_at = Some(now);
@@ -250,10 +258,10 @@ impl EventLog {
         }
         let linked = self.links.values().filter(|lost_at| lost_at.is_none()).count();
         if let Some(since) = self.quorum_lost_at.take_if(|_| has_quorum) {
-            self.record("quorum", OK, format!("reaches a quorum again after {}", format_rounded(now.since(since))));
+            self.record("quorum", OK, format!("regained the quorum after {}", format_rounded(now.since(since))));
         } else if !has_quorum && self.quorum_lost_at.is_none() && linked < self.links.len() {
             self.quorum_lost_at = Some(now);
-            let text = format!("lost the quorum: it reaches {linked} of {} members", status.members.len());
+            let text = format!("lost the quorum: it can reach only {linked} of {} members", status.members.len());
             self.record("quorum", ERROR, text);
         }
     }
@@ -267,7 +275,7 @@ impl EventLog {
         if self.leaderless_period.previous.is_some() && wait >= REPORTED_WAIT_MIN && !self.leaderless_period.is_recorded
         {
             self.leaderless_period.is_recorded = true;
-            self.record_past(wait, "leader", ERROR, "has no leader, so its writes stop".into());
+            self.record_past(wait, "leader", ERROR, "has no leader, so it cannot serve writes".into());
         }
         let Some(leader) = status.leader else { return };
         let LeaderlessPeriod { previous, reason, is_recorded, .. } = std::mem::take(&mut self.leaderless_period);
@@ -313,13 +321,13 @@ pub(crate) fn merge(parts: MemberReplies) -> Vec<u8> {
 fn describe_step_down(reason: StepDown) -> Option<(&'static str, &'static str)> {
     Some(match reason {
         StepDown::Renewed => return None,
-        StepDown::NoQuorum | StepDown::TimedOut => (ERROR, "no quorum answered in time"),
+        StepDown::NoQuorum | StepDown::TimedOut => (ERROR, "no quorum responded in time"),
         StepDown::DiskStalled => (ERROR, "its disk did not complete a write"),
         StepDown::HigherView | StepDown::HigherPromise | StepDown::Overtaken => {
-            (WARNING, "others have held an election")
+            (WARNING, "other members held an election")
         }
         StepDown::Stopping => (INFO, "it is stopping"),
-        StepDown::Transferred => (INFO, "it hands over to another member"),
+        StepDown::Transferred => (INFO, "it is transferring leadership to another member"),
     })
 }
 

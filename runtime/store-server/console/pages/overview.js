@@ -175,7 +175,7 @@ function charts({ members, timeline }, cursor) {
   );
 }
 
-export function overview(view, _, caller) {
+export function overview(view) {
   const cluster = view.poll("overview", () => get("overview"));
   const cursor = {
     move(time) {
@@ -211,5 +211,5 @@ export function overview(view, _, caller) {
   };
   const denied = () =>
     forbidden("The overview needs the role `ios:monitor`.", h("a.button", { href: href("keys") }, "Go to your keys"));
-  return () => [heading("Overview", `The cluster as ${caller.member} sees it`), loaded(cluster, draw, denied)];
+  return () => [heading("Overview", "The health and activity of the cluster"), loaded(cluster, draw, denied)];
 }
