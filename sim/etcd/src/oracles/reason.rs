@@ -61,7 +61,7 @@ impl Reason {
             "etcdserver: user name is empty" => Self::NoUser,
             "etcdserver: invalid auth token" => Self::InvalidToken,
             _ if text.starts_with("limit `user") => Self::UserLimit,
-            _ if text.contains("a browser") => Self::Browser,
+            _ if text.contains("a browser") || text.starts_with("a web page") => Self::Browser,
             _ => REASONS_BY_SUFFIX
                 .iter()
                 .find(|(ending, _)| text.ends_with(ending))

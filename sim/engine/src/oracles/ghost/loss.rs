@@ -23,7 +23,7 @@ pub(super) struct Losses {
     lost_snapshots: BTreeMap<NodeId, Index>,
     /// Members that dropped their state before they had acknowledged a heartbeat of their view. They may still hold
     /// back acknowledgements from before the drop, until their promise is durable.
-    pub(super) has_outdated_acks: NodeSet,
+    has_outdated_acks: NodeSet,
 }
 
 impl Losses {
@@ -91,6 +91,21 @@ impl Ghost {
     ) -> Result<(), PropertyViolation> {
         if self.losses.is_incomplete(node) {
             return Err((oracle, format!("{node} {action} although it has lost records that it cannot identify")));
+        }
+        Ok(())
+    }
+
+    /// Checks that the acknowledgement of a heartbeat says so if `node` has lost its state. It does that with an
+    /// `incomplete_until` of zero, which means that the sender is waiting for a snapshot, and so cannot lead.
+    pub(super) fn check_lost_state_reported(
+        &mut self,
+        node: NodeId,
+        incomplete_until: Option<Index>,
+    ) -> Result<(), PropertyViolation> {
+        if incomplete_until == Some(Index::ZERO) {
+            self.losses.has_outdated_acks = self.losses.has_outdated_acks.without(node);
+        } else if !self.losses.has_outdated_acks.contains(node) {
+            self.check_state_present(node, Oracle::Leadership, "reports that it could lead")?;
         }
         Ok(())
     }

@@ -86,12 +86,7 @@ impl Ghost {
             }
             PeerMessage::Diverged { index, state_hash } => self.check_state_hash(node, "claims", *index, *state_hash),
             PeerMessage::HeartbeatAck { view, checkpoint, incomplete_until, .. } => {
-                // Index zero means that the sender is waiting for a snapshot, and so cannot lead.
-                if *incomplete_until == Some(Index::ZERO) {
-                    self.losses.has_outdated_acks = self.losses.has_outdated_acks.without(node);
-                } else if !self.losses.has_outdated_acks.contains(node) {
-                    self.check_state_present(node, Oracle::Leadership, "reports that it could lead")?;
-                }
+                self.check_lost_state_reported(node, *incomplete_until)?;
                 self.check_heartbeat_ack(node, *view, checkpoint.as_deref().copied())
             }
             PeerMessage::HighWater { highest_index: high, commit_index, view, .. } => {
