@@ -571,7 +571,9 @@ impl World {
     pub(super) fn submit_operation(&mut self, client_id: u8, operation: Operation, origin: Origin) {
         let rng_key =
             [u64::from(client_id), u64::from(self.clients[usize::from(client_id)].operations_begun) + 1, u64::MAX];
-        let via_log = !self.script.is_active && self.choose.chance(LOGGED_READS_PPM, Stream::Operation, &rng_key);
+        // A workload of only reads must leave the log idle, because some bugs show only without any commit.
+        let may_use_log = !self.script.is_active && self.scenario.workload.reads.0 < 100;
+        let via_log = may_use_log && self.choose.chance(LOGGED_READS_PPM, Stream::Operation, &rng_key);
         let execution_mode = match operation.mode {
             ReadMode::Leader if !operation.is_read() || via_log => ExecutionMode::Write,
             mode => ExecutionMode::Read(mode),
