@@ -465,7 +465,11 @@ impl<S: Service> Node<S> {
     /// Sends pending events to watchers.
     pub(super) fn serve_watches(&mut self, out: &mut Vec<Output>) {
         if self.participates() && !self.watches.is_empty() {
-            let is_progressing = !self.replica.member.lacks_batches() || self.watches.observe_applied(self.applied);
+            // Execution may wait for a snapshot that cannot be written, for example because the disk is full.
+            let has_executed_all = self.applied >= self.replica.member.log().commit_index();
+            let can_execute = has_executed_all || !self.is_waiting_for_snapshot_memory();
+            let is_progressing =
+                can_execute && !self.replica.member.lacks_batches() || self.watches.observe_applied(self.applied);
             let is_following_log = self.follows_log() && is_progressing;
             let timeout = self.replica.member.timeout();
             self.watches.maintain(self.machine.service(), self.now, is_following_log, timeout, out);
