@@ -22,6 +22,14 @@
 //! retransmissions stop. With leases, such a pre-vote makes the other followers stop renewing as well. So the pre-vote
 //! can stop a leader from serving reads even if no other member can be elected.
 //!
+//! # A leader that contradicts a committed batch
+//! A follower that receives a proposal for an index at which it has committed a different batch ignores that leader for
+//! the rest of its view. Normally a later view has committed that batch, so the leader is already deposed. The other
+//! cause is an old copy of a data directory, which has hidden the batch from the election. The follower can never
+//! accept the proposal, so its acknowledgements would keep a leader in office that may never commit again. Ignoring a
+//! leader is always safe, because it has the same effect as lost messages. If the follower restarts, the next
+//! retransmission shows the conflict again.
+//!
 //! # A leader whose disk stalls
 //! The leader steps down if the others can commit without it. A committed entry that is not yet durable on the leader
 //! proves that they can. If nothing is in flight, the leader proposes an empty batch to find out. If the others cannot
@@ -168,12 +176,20 @@ impl Election {
         }
     }
 
+    /// Records that `view` has proposed a batch at an index where this member has committed a different one.
+    pub(crate) fn record_conflict(&mut self, view: View) {
+        self.conflicting_view = Some(view);
+    }
+
     /// Whether the leader of `view` is ignored: its messages do not count as contact, and its heartbeats are not
     /// acknowledged.
     #[inline]
     pub(crate) fn ignores_leader(&self, member: &Member, view: View, now: Time) -> bool {
         let (awaited_view, awaited_index) = self.leader_progress.awaited_commit;
-        now < self.leader_progress.ignores_leader_until && awaited_view == view && awaited_index > member.commit_index()
+        let misses_acceptance = now < self.leader_progress.ignores_leader_until
+            && awaited_view == view
+            && awaited_index > member.commit_index();
+        misses_acceptance || self.conflicting_view == Some(view)
     }
 
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.

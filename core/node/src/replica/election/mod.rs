@@ -60,6 +60,8 @@ const ABSTAIN_TIMEOUTS: u64 = 4;
 pub(crate) struct Election {
     timer: ElectionTimer,
     leader_progress: LeaderProgress,
+    /// The latest view that has proposed a batch at an index where this member has committed a different one.
+    conflicting_view: Option<View>,
     /// The highest round of any view seen in a message. The next candidacy uses the round after it.
     highest_round: u64,
     /// Whether this member has yielded to a member that is far ahead, since there last was a leader.
@@ -79,6 +81,7 @@ impl Election {
         Self {
             timer,
             leader_progress: progress,
+            conflicting_view: None,
             highest_round: promised.round,
             has_yielded: false,
             abstains_until: Time::ZERO,

@@ -155,7 +155,10 @@ impl Replica {
             // A peer's proposal may contradict the log: the peer's view is outdated, and this replica has already
             // fetched the batch that a later view has committed. That is no divergence, because a proposal is not a
             // commit. The same holds if this replica is the peer's delegate.
-            Err(_) => return context.ignore(Ignored::OldView),
+            Err(Diverged) => {
+                self.election.record_conflict(view);
+                return context.ignore(Ignored::OldView);
+            }
         };
         // Try to commit even if the proposal is a repeat, because it may have put a spilled batch back into memory.
         self.commit_if_covered(context, index);

@@ -284,20 +284,6 @@ impl World {
         else {
             return self.bootstrap_again(operator, reports);
         };
-        // A member that was elected with the vote of an old copy may propose an entry that conflicts with what the
-        // others have committed. It then never finishes its recovery, and blocks both an election and a takeover.
-        let has_old_copy = reports.values().any(|report| report.quarantine == Some(Quarantine::OldCopy));
-        if let Some((&machine_id, _)) = reports.iter().find(|(machine_id, report)| {
-            has_old_copy
-                && report.status.role == ReportedRole::Recovering
-                && operator.applied_procedures.insert(("restart the leader", **machine_id, None))
-        }) {
-            self.trace_operator(format!(
-                "restarts {machine_id}, which an old copy has elected, and which cannot commit"
-            ));
-            self.kill_process(machine_id, false, Some(POLL_INTERVAL));
-            return;
-        }
         let cluster = report.status.cluster;
         let mut has_lifted = false;
         for (&machine_id, report) in reports {
