@@ -1,5 +1,5 @@
 //! Decides when the service computes a [digest](crate::message::StateDigest) of its state, which members then
-//! [compare](crate::replica::identity).
+//! compare (see the module `replica::identity`).
 //!
 //! A service whose fingerprint does not cover its state has to read the whole state for a digest. So it computes one
 //! only once per *interval*, and the members must choose the same states without exchanging messages:
