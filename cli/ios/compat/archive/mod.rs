@@ -165,7 +165,7 @@ fn frozen_encrypted_backups_are_decrypted() {
         "$0" backup inspect "$file" --identity "${file%/*}/age-identity"
     done"#;
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen");
-    assert!(require_success(tool("sh").args(["-ec", script, IOS]).current_dir(dir)).contains("whole and undamaged"));
+    assert!(require_success(tool("sh").args(["-ec", script, IOS]).current_dir(dir)).contains("complete and intact"));
 }
 
 #[test]
@@ -409,7 +409,7 @@ fn run_disaster_recovery(options: &str) -> Nanos {
     eventually("an upload fails", || link.lock().unwrap().refused_connections > 3);
     link.lock().unwrap().is_cut = false;
     archive.await_caught_up(&cluster);
-    archive.expect(&cluster, "backup inspect TARGET", 0, "whole and undamaged");
+    archive.expect(&cluster, "backup inspect TARGET", 0, "complete and intact");
 
     // The follower hangs while the history is compacted, which leaves a gap in the archive.
     kill_process(Pid::from_child(&follower.0), Signal::STOP).unwrap();

@@ -40,7 +40,7 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
         Format::Simple | Format::Table | Format::Wide => print_bytes(
             format!(
                 "cluster   {source}\nrevision  {revision}\nkeys      {keys}, {bytes} bytes\n\
-                 leases    {leases}, with {leased_keys}\nstate     whole and undamaged\n"
+                 leases    {leases}, with {leased_keys}\nstate     complete and intact\n"
             )
             .as_bytes(),
         )?,
@@ -85,15 +85,15 @@ fn inspect_directory(global: &Global, archive: &Archive) -> Result<Exit, Command
     }
     text.extend(corruption.iter().map(|message| format!("damage    {message}\n")));
     let (state, exit) = match (corruption.is_empty(), has_gaps) {
-        (true, false) => ("whole and undamaged", Exit::Ok),
-        (true, true) => ("undamaged, but points in time within a gap cannot be restored", Exit::NotDone),
+        (true, false) => ("complete and intact", Exit::Ok),
+        (true, true) => ("intact, but points in time within a gap cannot be restored", Exit::NotDone),
         _ if matches!(corruption[..], [BackupError::Defective { defect: Defect::TwoClusters(..), .. }]) => {
-            ("no file is damaged, but they belong to several clusters, so a restore needs --timeline", Exit::NotDone)
+            ("no file is corrupted, but they belong to several clusters, so a restore needs --timeline", Exit::NotDone)
         }
         _ if matches!(corruption[..], [BackupError::Defective { defect: Defect::AheadOfLast, .. }]) => {
-            ("no file is damaged, but a restore needs the path of a single backup file", Exit::NotDone)
+            ("no file is corrupted, but a restore needs the path of a single backup file", Exit::NotDone)
         }
-        (false, _) => ("damaged. Move the damaged files away, so that a restore uses the others", Exit::NotDone),
+        (false, _) => ("corrupted. Move the corrupted files away, so that a restore uses the others", Exit::NotDone),
     };
     report["damage"] = corruption.iter().map(ToString::to_string).collect();
     print_line(if global.output == Some(Format::Json) {

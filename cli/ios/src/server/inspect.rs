@@ -139,15 +139,17 @@ impl DataDirectory {
         let mut problems = Vec::new();
         let remedy = self.remedy();
         if !self.corrupted_slots.is_empty() {
-            problems.push(format!("identity: copies {:?} are damaged; the others agree", self.corrupted_slots));
+            problems.push(format!("identity: copies {:?} are corrupted; the others agree", self.corrupted_slots));
         }
         problems.extend(
-            self.corrupted_files.iter().map(|file| format!("{file}: damaged; the next start rewrites it from a copy")),
+            self.corrupted_files
+                .iter()
+                .map(|file| format!("{file}: corrupted; the next start rewrites it from a copy")),
         );
         if *base > Index::ZERO && snapshot.is_none() {
             let remedy =
                 if self.can_rebuild_snapshot { "nothing is lost, because the log has all of its data" } else { remedy };
-            problems.push(format!("snapshot {base}: damaged; {remedy}"));
+            problems.push(format!("snapshot {base}: corrupted; {remedy}"));
         }
         let unknown: Vec<Index> =
             entries.iter().filter(|entry| entry.unknown.is_some()).map(|entry| entry.index).collect();
@@ -161,7 +163,7 @@ impl DataDirectory {
             problems.push(format!("log: incomplete, but the lost records cannot be identified; {remedy}"));
         } else {
             for file in &self.segments_with_corrupted_copies {
-                problems.push(format!("{file}: a copy of a header is damaged; the running member replaces the file"));
+                problems.push(format!("{file}: a copy of a header is corrupted; the running member replaces the file"));
             }
         }
         if let Some(index) = divergence {
@@ -183,7 +185,7 @@ impl DataDirectory {
         let snapshot = match (&recovered.snapshot, recovered.base) {
             (Some(snapshot), _) => format!("up to index {}, {} bytes, intact", snapshot.index, snapshot.length),
             (None, Index::ZERO) => "none".to_owned(),
-            (None, base) => format!("up to index {base}, damaged"),
+            (None, base) => format!("up to index {base}, corrupted"),
         };
         let sealed = if self.is_sealed { ", sealed" } else { "" };
         let mut text = format!(

@@ -49,7 +49,7 @@ fn compacted_values_can_be_read_from_the_archive() {
     eventually("there are further bases", || archive.inspect(&cluster)["bases"].as_u64() > Some(2));
     drop(writer);
 
-    archive.expect(&cluster, "backup inspect TARGET", 0, "whole and undamaged");
+    archive.expect(&cluster, "backup inspect TARGET", 0, "complete and intact");
     archive.expect(&cluster, "get conf/a --at 3", 4, "compacted");
     archive.expect(&cluster, &format!("revert conf/ --to {before} --archive TARGET --yes"), 0, "conf/b");
     assert_eq!(cluster.ios(&["ls", "conf/"]), "conf/a, second\n");

@@ -222,7 +222,7 @@ fn a_corrupted_or_incomplete_file_is_rejected_wherever_the_corruption_is() {
     let compressed = fs::read(&file).unwrap();
     let intact = decompressed(&file);
     assert_eq!(intact.len() % 512, 32);
-    let corrupted_file = cluster.root.path().join("damaged.ios");
+    let corrupted_file = cluster.root.path().join("corrupted.ios");
     let assert_rejected = |content: &[u8], reason: &str, case: &str| {
         fs::write(&corrupted_file, content).unwrap();
         let TextOutput { stderr, code: exit_code, .. } =
@@ -480,7 +480,7 @@ fn backups_go_through_streams_and_links() {
         "IOS backup - | tee piped | IOS restore - --id 0 --data new; IOS backup inspect piped",
     ] {
         let (output, exit_code) = shell(&cluster, line);
-        assert!(exit_code == 0 && output.contains("whole and undamaged"), "{line}: {output}");
+        assert!(exit_code == 0 && output.contains("complete and intact"), "{line}: {output}");
     }
     for (line, reason) in [
         ("IOS backup missing/directory/", "cannot make the directory"),

@@ -162,7 +162,7 @@ fn files_of_another_format_are_rejected_and_not_taken_for_corruption() {
     let assert_rejected = |line: &str, path: &Path, reason: &str| {
         let arguments: Vec<_> = line.split(' ').chain(path.to_str()).collect();
         let (code, text) = exit_code_and_output(cluster.command(&arguments).current_dir(&cluster.root));
-        assert!(code != 0 && text.contains(reason) && !text.contains("damaged"), "ios {line}: {text}");
+        assert!(code != 0 && text.contains(reason) && !text.contains("corrupted"), "ios {line}: {text}");
     };
     for line in ["restore --data restored", "backup inspect"] {
         for source in ["backup", "archive"] {

@@ -60,7 +60,7 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
         bytes[redundant_offset] ^= 1;
         fs::write(&file, &bytes).unwrap();
         let (code, text) = ios(&["fsck"], &data);
-        assert!(code == 8 && text.contains("a copy of a header is damaged"), "{code} {text}");
+        assert!(code == 8 && text.contains("a copy of a header is corrupted"), "{code} {text}");
         bytes[redundant_offset] ^= 1;
     }
     bytes[offset] ^= 1;
@@ -90,7 +90,7 @@ fn corrupted_files_beside_the_journal_are_reported_until_a_start_rewrites_them()
     for name in ["genesis", "metadata", "metadata.copy"] {
         fs::write(cluster.files_directory(0).join(name), "nonsense").unwrap();
         let (code, text) = ios(&["fsck"], &cluster.data(0));
-        assert!(code == 8 && text.contains(&format!("{name}: damaged")), "{code} {text}");
+        assert!(code == 8 && text.contains(&format!("{name}: corrupted")), "{code} {text}");
         // The member starts with a different setting, so it cannot rebuild the genesis file from its configuration and
         // has to use a stored copy.
         cluster.start_member_with_setup(0, "export IOS_CLUSTER_WINDOW=3");

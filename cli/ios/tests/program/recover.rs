@@ -136,10 +136,10 @@ fn incomplete_copy_is_reported_even_if_another_disk_is_missing() {
     (0..3).for_each(|id| cluster.kill(id));
     run_ok(&cluster, &format!("cp -r n{leader} copy"));
     let (printed, _) = recover(&cluster, "show copy");
-    assert!(printed.contains("were not given") && !printed.contains("damaged"), "{printed}");
+    assert!(printed.contains("were not given") && !printed.contains("corrupted"), "{printed}");
     run_ok(&cluster, "find copy -type f -size +100k -exec truncate -s 20000 {} +");
     let (printed, _) = recover(&cluster, "show copy");
-    assert!(printed.contains("were not given") && printed.contains("copy is damaged or incomplete"), "{printed}");
+    assert!(printed.contains("were not given") && printed.contains("copy is corrupted or incomplete"), "{printed}");
 }
 
 #[test]

@@ -317,14 +317,14 @@ impl SurvivingDisks {
         }
         let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
         let reason = match member_names(self.missing).as_str() {
-            "" => "these disks are damaged or retired".to_owned(),
+            "" => "these disks are corrupted or retired".to_owned(),
             missing => format!("the original disks of {missing} were not given"),
         };
         let lost_writes = self
             .last_written
             .map(|time| format!(". Later writes may be lost, and writes after {} are certainly lost", format_utc(time)))
             .unwrap_or_default();
-        let hint = |path| format!("\n{path} is damaged or incomplete. If it is a copy, copy the original again");
+        let hint = |path| format!("\n{path} is corrupted or incomplete. If it is a copy, copy the original again");
         let corruption: String = self.corrupted_directories.iter().map(hint).collect();
         format!(
             "acknowledged writes may be missing, because {reason}. If you can read the disk of another member, add \

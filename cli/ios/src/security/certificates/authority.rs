@@ -152,7 +152,7 @@ impl Authority {
             let [serial, ca, name] = Vec::from_iter(line.splitn(3, ' '))[..] else {
                 return Err(CommandError::system(
                     &format!("read {ISSUED_FILE}"),
-                    format!("the line {line:?} is damaged"),
+                    format!("the line {line:?} is corrupted"),
                 ));
             };
             latest.insert((name, ca), (serial, line));
@@ -171,7 +171,8 @@ impl Authority {
                 if entry.is_revoked {
                     continue;
                 }
-                let reason = format!("it is lost or damaged. Run `ios tls revoke {name}`, and issue a new certificate");
+                let reason =
+                    format!("it is lost or corrupted. Run `ios tls revoke {name}`, and issue a new certificate");
                 return Err(CommandError::system(&format!("read {}", self.directory.join(file).display()), reason));
             };
             let hosts = if ca == PEER_CA { &mut entry.hosts.peer } else { &mut entry.hosts.client };

@@ -106,7 +106,7 @@ fn collect_certificates(
         } else if path.is_file() && matches!(extension, Some("crt" | "crl" | "pem")) {
             let contents = PemEntry::read(&path).map_err(|error| CommandError::new(Exit::Error, error.to_string()))?;
             if contents.is_empty() && extension != Some("pem") {
-                print_notice(format_args!("warning: {} is damaged, or not in PEM format", path.display()));
+                print_notice(format_args!("warning: {} is corrupted, or not in PEM format", path.display()));
             }
             certificates.extend(contents.into_iter().map(|description| (path.clone(), description)));
         }
