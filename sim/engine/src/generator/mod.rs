@@ -807,7 +807,13 @@ pub(super) mod tests {
         let text: String = scenarios.iter().map(Scenario::to_string).collect();
         let missing: Vec<_> = EXPECTED_FRAGMENTS.iter().filter(|fragment| !text.contains(**fragment)).collect();
         assert!(missing.is_empty(), "{missing:?} appear in no scenario of 500");
-        let calm = scenarios.iter().filter(|scenario| scenario.plan.is_empty()).count();
-        assert!(calm > 0, "some seeds have no plan at all");
+    }
+
+    #[test]
+    #[ignore = "nightly"]
+    fn some_seeds_have_no_planned_event() {
+        // Such a seed is rare, because even a seed without faults usually gets a handover or an operator's action.
+        let has_empty_plan = |seed| generate(&Registry::default(), Profile::Service, seed).plan.is_empty();
+        assert!((0..10_000).any(has_empty_plan));
     }
 }

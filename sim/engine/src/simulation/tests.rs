@@ -126,8 +126,12 @@ fn each_bug_is_found_and_shrunk() {
         (Bug::LosesState, Oracle::Application),
     ] {
         let simulation = simulation(Some(bug));
-        let failure = simulation.find(0..2000).unwrap_or_else(|| panic!("{bug:?} is not found"));
-        assert_eq!(failure.violation.oracle, oracle, "{bug:?}: {}", failure.violation);
+        // The seed decides which oracle notices a bug first. For example, a lost state can also fail the replay check
+        // of a member that restarts, or make a reply differ from the model.
+        let failure = (0..2000)
+            .filter_map(|seed| simulation.find(seed..seed + 1))
+            .find(|run| run.violation.oracle == oracle)
+            .unwrap_or_else(|| panic!("{oracle:?} does not find {bug:?}"));
         let shrunk = simulation.clone().shrinking_for(Duration::MAX).shrink(&failure.scenario).unwrap();
         assert!(shrunk.size.lines < shrunk.original_size.lines, "{bug:?}");
         assert!(simulation.explain(&shrunk.scenario).contains("What went wrong"));
