@@ -7,7 +7,7 @@ FROM docker.io/library/rust:1-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends etcd-client golang-etcd-server-dev golang-src jq
 WORKDIR /src
 COPY . .
-RUN rustup component add llvm-tools-preview && deploy/build && deploy/archive/licences >THIRD-PARTY-LICENSES \
+RUN rustup component add llvm-tools && deploy/build && deploy/archive/licences >THIRD-PARTY-LICENSES \
     && deploy/image/files target/deploy/ios / /image THIRD-PARTY-LICENSES
 
 # The same files, for tools that expect the image of etcd. Such tools name the binary themselves, and their keys and

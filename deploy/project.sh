@@ -14,7 +14,7 @@ if [[ $address == https://github.com/* ]]; then
 fi
 
 # Releases are built with a fixed version of Rust, whichever version the machine has.
-release_rust=1.94.0
+release_rust=1.100.1
 # The oldest C library on which the released binaries run. Debian 10 and RHEL 8 have this version.
 oldest_glibc=2.28
 
@@ -37,8 +37,9 @@ run_binary() {
     fi
 }
 
-# Puts the tools of `deploy/tools toolchain` first in PATH.
+# Selects the tools of `deploy/tools toolchain`.
 use_release_toolchain() {
     "$repository_root/deploy/tools" toolchain
-    PATH=$repository_root/target/release-python/bin:$repository_root/target/rust-$release_rust/bin:$PATH
+    PATH=$repository_root/target/release-python/bin:$PATH
+    export RUSTUP_TOOLCHAIN=$release_rust
 }
