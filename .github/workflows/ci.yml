@@ -50,6 +50,9 @@ jobs:
         with:
           # The upgrade test builds an earlier commit, so it needs the full history.
           fetch-depth: 0
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
