@@ -1,6 +1,6 @@
 //! The keys, the lease and the revisions that hostile states create and that requests refer to.
 
-use argon2::{Argon2, Params, PasswordHasher, password_hash::SaltString};
+use argon2::{Argon2, Params, PasswordHasher};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::Keys;
 use std::sync::LazyLock;
@@ -16,8 +16,7 @@ pub const PASSWORD: &str = "password";
 /// The cheapest possible hash of [`PASSWORD`], because the search starts hundreds of members.
 pub static HASH: LazyLock<String> = LazyLock::new(|| {
     let hasher = Argon2::from(Params::new(8, 1, 1, None).expect("these are the lowest costs"));
-    let salt = SaltString::encode_b64(&[0; 16]).expect("the salt has the usual length");
-    hasher.hash_password(PASSWORD.as_bytes(), &salt).expect("the password is short").to_string()
+    hasher.hash_password_with_salt(PASSWORD.as_bytes(), &[0; 16]).expect("the password is short").to_string()
 });
 
 /// A key of a state. Every state has the key 0.

@@ -15,7 +15,7 @@ use iosdb_core::{
     Nanos, NodeId, Time,
     message::{Admin, ClientRequest, ReportedRole},
 };
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use std::{
     ffi::OsString,
     fs,

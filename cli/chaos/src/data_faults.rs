@@ -17,7 +17,7 @@ use iosdb_server::{
     Directory,
     conditions::{QUARANTINED, REFUSED},
 };
-use rand::{Rng, seq::SliceRandom};
+use rand::{RngExt, seq::SliceRandom};
 use rustix::process::Signal;
 use std::{
     collections::BTreeMap,

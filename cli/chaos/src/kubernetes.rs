@@ -18,7 +18,7 @@ use iosdb_gateway::{
     },
 };
 use iosdb_net::clock::{Clock, until};
-use rand::{Rng, distr::Alphanumeric};
+use rand::{RngExt, distr::Alphanumeric};
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},

@@ -26,7 +26,7 @@ use iosdb_core::{
     message::ReadMode,
 };
 use iosdb_net::clock::{Clock, until};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{
     sync::{

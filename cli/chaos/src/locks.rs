@@ -13,7 +13,7 @@ use iosdb::exit::CommandError;
 use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction, WhyNotDone};
 use iosdb_core::{LeaseId, Nanos};
 use iosdb_net::clock::{Clock, until};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},

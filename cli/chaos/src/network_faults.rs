@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::Nanos;
 use iosdb_harness::relay::{Delivery, LinkConditions};
-use rand::{Rng, seq::SliceRandom};
+use rand::{RngExt, seq::SliceRandom};
 
 /// Shortest and longest duration of a network fault.
 const FAULT_DURATION: (Nanos, Nanos) = (Nanos::millis(500), Nanos::millis(4000));

@@ -10,7 +10,7 @@ use crate::{
 use iosdb::output::format_duration;
 use iosdb_core::client::{ClientOptions, ExecutionMode, Outcome};
 use iosdb_store::{Operation, encode};
-use rand::Rng;
+use rand::RngExt;
 use std::ops::RangeInclusive;
 
 /// The size range of one large value, in bytes.

@@ -9,7 +9,7 @@ use crate::{
     test_cluster::{RESPONSE_TIMEOUT, TestCluster, took_effect},
 };
 use iosdb_core::Nanos;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 
 /// Diagnostics about the machine of the run, or about the last few minutes. They are ignored, because they are

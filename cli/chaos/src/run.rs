@@ -24,7 +24,7 @@ use iosdb::{
 };
 use iosdb_core::{Nanos, Revision, Time};
 use iosdb_net::clock::unix_ns;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rustix::process::Signal;
 use std::{

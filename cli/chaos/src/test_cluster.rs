@@ -13,7 +13,7 @@ use iosdb::{exit::CommandError, signals::stop_flag};
 use iosdb_core::{Index, Nanos, Revision, Time};
 use iosdb_harness::{LocalCluster, MemberProcess, relay::Relay};
 use iosdb_net::clock::{Clock, until};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rustix::process::Signal;
 use std::{

@@ -194,8 +194,9 @@ impl Batch {
     /// The entry that ends an epoch, and carries the configuration of the next one.
     pub fn change(change: &Change) -> Self {
         // The feature level comes first, because a higher feature level may encode the rest differently.
-        let head = Vec::from([CHANGE, u8::try_from(change.level).expect("a level fits in one byte")]);
-        Self::from_validated_bytes(postcard::to_extend(change, head).expect("a configuration encodes").into())
+        let mut bytes = Vec::from([CHANGE, u8::try_from(change.level).expect("a level fits in one byte")]);
+        postcard::to_extend(change, &mut bytes).expect("a configuration encodes");
+        Self::from_validated_bytes(bytes.into())
     }
 
     /// The entry that starts a restored cluster.

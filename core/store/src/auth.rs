@@ -271,7 +271,7 @@ pub enum AuthError {
 }
 
 pub(crate) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("plain values encode")
+    postcard::to_vec(value).expect("plain values encode")
 }
 
 /// Decodes a value. Returns `None` unless `bytes` is its canonical encoding.

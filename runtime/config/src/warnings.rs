@@ -30,8 +30,7 @@ impl ClusterFile {
         let is_exposed = |address: &&String| !is_loopback(address);
         let allows_plaintext = |tls: Option<TlsSettings>| tls.is_none_or(|tls| tls.mode != TlsMode::Require);
         let unencrypted = self.members.iter().flat_map(|member| {
-            let for_peers =
-                Some(member.peer_listen_address()).filter(|_| allows_plaintext(self.tls.for_peers(member.id)));
+            let for_peers = allows_plaintext(self.tls.for_peers(member.id)).then(|| member.peer_listen_address());
             let for_clients =
                 member.client_listen_addresses().filter(|_| allows_plaintext(self.tls.for_clients(member.id)));
             for_peers.into_iter().chain(for_clients)

@@ -107,8 +107,7 @@ impl OverviewCollector {
         // `member_startup_options` holds the startup options of this member and its peers. Send only its own: the
         // querying member already knows those of the peers, and they would make up most of the report.
         report.member_startup_options.retain(|node, _| *node == report.status.node);
-        postcard::to_allocvec(&OverviewReply { report, load: self.load })
-            .expect("serializing into a vector cannot fail")
+        postcard::to_vec(&OverviewReply { report, load: self.load }).expect("serializing into a vector cannot fail")
     }
 
     pub(crate) fn finish(&mut self, now: Time, own: Report, parts: MemberReplies) {

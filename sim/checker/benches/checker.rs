@@ -20,7 +20,7 @@ use iosdb_checker::{
 };
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 use std::{
     collections::BTreeMap,

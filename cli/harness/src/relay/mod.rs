@@ -17,7 +17,7 @@
 
 use iosdb_core::{Nanos, Time};
 use iosdb_net::clock::{Clock, until};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rustix::net::sockopt::set_socket_recv_buffer_size;
 use std::{
@@ -361,9 +361,8 @@ impl PairProxy {
             set_socket_recv_buffer_size(end, RECEIVE_BUFFER_SIZE)?;
         }
         let connection = Arc::new(RelayedConnection { sockets: ends, is_closed: AtomicBool::new(false) });
-        for direction in 0..2 {
+        for (direction, link) in self.links.iter().cloned().enumerate() {
             let (queue, chunks) = sync_channel(QUEUE_MAX);
-            let link = self.links[direction].clone();
             let reading = connection.clone();
             let writing = connection.clone();
             let reader_link = link.clone();

@@ -9,7 +9,7 @@ use iosdb_gateway::messages::{
         compare::TargetUnion, request_op::Request,
     },
 };
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 const KEYS: [&[u8]; 18] = [

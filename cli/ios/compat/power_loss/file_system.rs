@@ -5,7 +5,7 @@
 //! even if its name is durable. An arbitrary subset of the unsynced changes survives a power loss, and an unsynced
 //! write may survive in only some of its sectors. A rename is atomic.
 
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -7,7 +7,7 @@ use super::{
     strace::{self, SystemCall},
 };
 use crate::fixture::Process;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -194,7 +194,7 @@ impl<'a> Printer<'a> {
         }
         self.has_summary |= entries.iter().any(|entry| entry.newest_changes.len() > LISTED_CHANGES_MAX);
         let heading = ["REVISION", "TIME", "AUTHOR", "CHANGE", "KEY", "VALUE"].map(str::to_owned).to_vec();
-        let heading = Some(heading).filter(|_| is_first && format != Format::Simple);
+        let heading = (is_first && format != Format::Simple).then_some(heading);
         let rows: Vec<_> = heading.into_iter().chain(entries.iter().flat_map(|entry| entry.rows(format))).collect();
         print_bytes(align_columns(&mut self.widths, &rows).as_bytes())
     }

@@ -16,7 +16,9 @@
 
 #![expect(unsafe_code, reason = "the allocator is controlled by functions in C")]
 
-use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t, mi_thread_init};
+use libmimalloc_sys::{
+    mi_collect, mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default,
+};
 use std::{
     ffi::c_long,
     sync::atomic::{AtomicBool, Ordering},
@@ -26,14 +28,14 @@ use std::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of mimalloc's option `mi_option_purge_delay`. The Rust bindings have no constant for this option.
-const PURGE_DELAY_OPTION: mi_option_t = 15;
-
 /// The purge delay in milliseconds. Under full load, a member takes several snapshots in this time.
 const PURGE_DELAY_MS: c_long = 10_000;
 /// A member with a smaller memory budget cannot afford to keep free memory for ten seconds, and uses the short delay.
 pub const SMALL_BUDGET_BYTES: u64 = 1 << 30;
 const SHORT_PURGE_DELAY_MS: c_long = 100;
+/// The value of `mi_option_allow_thp` with which mimalloc purges any free range. By default it purges only whole huge
+/// pages, even in a process that has none, so a fragmented heap would never shrink.
+const PURGE_PARTS_OF_HUGE_PAGES: c_long = 1;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that uses more memory than this gets huge pages.
 const HUGE_PAGES_FROM_BYTES: u64 = 128 << 20;
@@ -45,8 +47,13 @@ static AWAITS_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
 
 /// Keeps freed memory for [`PURGE_DELAY_MS`]. The environment variable `MIMALLOC_PURGE_DELAY` takes precedence.
 pub fn keep_free_memory() {
-    // SAFETY: the call stores a number, and every delay is valid.
-    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
+    // SAFETY: each call stores a number that is valid for its option.
+    unsafe {
+        mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MS);
+        // By default, mimalloc waits for a multiple of the delay.
+        mi_option_set_default(mi_option_arena_purge_mult, 1);
+        mi_option_set_default(mi_option_allow_thp, PURGE_PARTS_OF_HUGE_PAGES);
+    }
 }
 
 /// Disables huge pages while this process is small. Only a member may call this, because child processes inherit the
@@ -88,15 +95,12 @@ pub fn keep_free_memory_briefly() {
         tracing::warn!(%error, "huge pages stay enabled, so this member may need more memory");
     }
     // SAFETY: as in `keep_free_memory`.
-    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, SHORT_PURGE_DELAY_MS) };
+    unsafe { mi_option_set_default(mi_option_purge_delay, SHORT_PURGE_DELAY_MS) };
 }
 
 /// Loops forever, and gives memory back to the system once the memory has been free for the purge delay. It does not
 /// matter which thread freed the memory. Also enables huge pages once the process is large.
 pub fn run_purge_loop() {
-    // Without this call, `mi_collect` does nothing on a thread that has never allocated.
-    // SAFETY: any thread may call `mi_thread_init`, any number of times.
-    unsafe { mi_thread_init() };
     loop {
         #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
         std::thread::sleep(PURGE_INTERVAL);
@@ -112,10 +116,10 @@ mod tests {
     use libmimalloc_sys::mi_option_get;
 
     #[test]
-    fn purge_delay_constant_matches_mimalloc() {
+    fn the_purge_delay_is_changed() {
         // SAFETY: the call reads a number.
-        let get = || unsafe { mi_option_get(PURGE_DELAY_OPTION) };
-        assert_eq!(get(), 1000, "only the purge delay has this default");
+        let get = || unsafe { mi_option_get(mi_option_purge_delay) };
+        assert_ne!(get(), PURGE_DELAY_MS);
         keep_free_memory();
         assert_eq!(get(), PURGE_DELAY_MS);
     }

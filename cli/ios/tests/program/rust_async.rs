@@ -6,7 +6,7 @@ use crate::fixture::{Cluster, eventually};
 use client_examples::{lock_and_watch, lock_and_watch_tokio};
 use futures_core::Stream;
 use iosdb_client::{Effect, asynchronous::Store};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::{
     collections::BTreeMap,

@@ -51,7 +51,7 @@ impl ReadStrategy {
 
     /// The number of keys to request from the store; `None` means all.
     fn limit(self, request: &RangeRequest) -> Option<u64> {
-        let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::SortInGateway)?;
+        let limit = (request.limit > 0 && self != Self::SortInGateway).then_some(request.limit.cast_unsigned())?;
         // The store scans only a limited number of keys, so it may stop without knowing whether another key follows.
         // Requesting one extra key shows whether there are more.
         let may_stop_early = self == Self::Paged && sort_order_of(request) == Order::default();

@@ -112,7 +112,7 @@ use links::Links;
 use operations::{OperationKind, Operations, Phase, SessionRequest, Tag};
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 use reach::ConnectRace;
 use retry_budget::RetryBudget;

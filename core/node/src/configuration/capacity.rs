@@ -161,8 +161,7 @@ impl Capacities {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let bytes =
-            if self.1.is_empty() { postcard::to_allocvec(&self.0) } else { postcard::to_allocvec(&(&self.0, &self.1)) };
+        let bytes = if self.1.is_empty() { postcard::to_vec(&self.0) } else { postcard::to_vec(&(&self.0, &self.1)) };
         bytes.expect("plain values encode")
     }
 

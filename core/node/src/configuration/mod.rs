@@ -355,7 +355,7 @@ impl Configuration {
 
     /// The bytes that [`Configuration::genesis_hash`] covers.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(&self.spec).expect("a configuration encodes")
+        postcard::to_vec(&self.spec).expect("a configuration encodes")
     }
 
     /// The inverse of [`Configuration::encode`]. `None` for bytes that are not a valid configuration.

@@ -31,7 +31,8 @@ struct Chunk {
 /// because a new file is mostly zeros.
 fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
     const BLANK: [u8; 256] = [0; 256];
-    let find_in_chunk = |chunk: &[u8]| chunk.chunks_exact(8).position(|bytes_at_offset| bytes_at_offset[..4] == magic);
+    let find_in_chunk =
+        |chunk: &[u8]| chunk.as_chunks::<8>().0.iter().position(|bytes_at_offset| bytes_at_offset[..4] == magic);
     let mut chunks = bytes.chunks(BLANK.len()).enumerate().filter(|(_, chunk)| **chunk != BLANK[..chunk.len()]);
     chunks.find_map(|(chunk_number, chunk)| Some(chunk_number * BLANK.len() + find_in_chunk(chunk)? * 8))
 }

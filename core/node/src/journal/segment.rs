@@ -61,7 +61,8 @@ pub(super) fn blank_slot(directory_id: DataDirectoryId, entry: &SegmentEntry, or
 
 /// The segment number in the file's header, or 0 if neither copy of the header is readable.
 pub(super) fn segment_number_of(bytes: &[u8]) -> u64 {
-    let copies = bytes.chunks_exact(BLOCK_BYTES).take(HEADER_COPIES).map(SegmentHeader::decode);
+    let (blocks, _) = bytes.as_chunks::<BLOCK_BYTES>();
+    let copies = blocks.iter().take(HEADER_COPIES).map(|block| SegmentHeader::decode(block));
     copies
         .filter_map(|copy| if let DecodedBlock::Valid(header) = copy { Some(header.entry.number) } else { None })
         .max()

@@ -114,7 +114,7 @@ impl Metadata {
             tagged::encode(9, &self.removed_members),
             tagged::encode(10, &self.addresses_before_move),
         ];
-        let body = postcard::to_allocvec(&(self, tagged_fields.as_slice())).expect("plain values encode");
+        let body = postcard::to_vec(&(self, tagged_fields.as_slice())).expect("plain values encode");
         [&crc32fast::hash(&body).to_le_bytes()[..], &body].concat()
     }
 
@@ -368,7 +368,7 @@ mod tests {
     #[test]
     fn the_frozen_format_is_read_and_remains_readable() {
         let without_added_fields = Metadata { was_forced: true, ..Metadata::default() };
-        let old_body = postcard::to_allocvec(&without_added_fields).unwrap();
+        let old_body = postcard::to_vec(&without_added_fields).unwrap();
         let old_file = [&crc32fast::hash(&old_body).to_le_bytes()[..], &old_body].concat();
         assert_eq!(Metadata::decode(&old_file).as_ref(), Some(&without_added_fields));
 

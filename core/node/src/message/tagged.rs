@@ -39,7 +39,7 @@ macro_rules! tagged {
 pub(super) use tagged;
 
 pub(crate) fn encode(tag: u32, field: &impl Serialize) -> (u32, Vec<u8>) {
-    (tag, postcard::to_allocvec(field).expect("plain values encode"))
+    (tag, postcard::to_vec(field).expect("plain values encode"))
 }
 
 /// Decodes `bytes` into `field`. Returns false unless `bytes` are exactly one value.

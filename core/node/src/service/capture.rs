@@ -86,7 +86,7 @@ mod tests {
     use alloc::vec::Vec;
     use rand_chacha::{
         ChaCha8Rng,
-        rand_core::{RngCore, SeedableRng},
+        rand_core::{Rng, SeedableRng},
     };
 
     #[test]

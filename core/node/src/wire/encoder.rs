@@ -7,7 +7,7 @@ use super::{
 };
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
-use core::iter;
+use core::{convert::Infallible, iter};
 use postcard::ser_flavors::Flavor;
 
 /// Encodes messages into chunks, to be written one after the other. One encoder serves all links of a driver: a
@@ -149,18 +149,20 @@ struct BufferWriter<'a>(&'a mut BytesMut);
 
 impl Flavor for BufferWriter<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.extend_from_slice(&[byte]);
         Ok(())
     }
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         self.0.extend_from_slice(bytes);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -6,7 +6,7 @@
 
 use iosdb_core::{message::*, *};
 use iosdb_store::{Operation, Store, encode};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::{ops::Range, panic::catch_unwind};
 
@@ -185,10 +185,10 @@ fn tamper_with_disk(rng: &mut TestRng, disk: &mut RamDisk, copy: &mut RamDisk) {
 
 /// Changes one number in the encoded message. Keeps the real message if the result does not decode.
 fn mutate(rng: &mut TestRng, real: Envelope) -> Envelope {
-    let bytes = postcard::to_allocvec(&real.message).unwrap();
+    let bytes = postcard::to_vec(&real.message).unwrap();
     let (head, tail) = bytes.split_at(rng.random_range(0..bytes.len().min(100)));
     let Ok((number, tail)) = postcard::take_from_bytes(tail) else { return real };
-    let bytes = [head, &postcard::to_allocvec(&near(rng, number)).unwrap(), tail].concat();
+    let bytes = [head, &postcard::to_vec(&near(rng, number)).unwrap(), tail].concat();
     Envelope { message: postcard::from_bytes(&bytes).unwrap_or(real.message), ..real }
 }
 

@@ -16,7 +16,7 @@ use iosdb_store::{
 };
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 use std::mem::discriminant;
 

@@ -33,7 +33,7 @@ pub fn lock_request_of(key: &[u8], lease: LeaseId) -> Option<(&[u8], u32)> {
         let (id, permits) = suffix.split_once(PERMITS_SEPARATOR).unwrap_or((suffix, "1"));
         // The id is usually hexadecimal. The Go client may add a minus sign, and the JavaScript client uses decimal.
         let is_lease = |radix| i128::from_str_radix(id, radix).is_ok_and(|id| id as u64 == lease.0);
-        Some((name, permits.parse().ok()?)).filter(|_| is_lease(16) || is_lease(10))
+        (is_lease(16) || is_lease(10)).then_some((name, permits.parse().ok()?))
     };
     parse_queue_key().or(key.starts_with(PYTHON_PREFIX).then_some((key, 1)))
 }

@@ -21,7 +21,7 @@ use iosdb_core::{
 };
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 
 /// A refresh that takes less than this never counts as slow, whatever the TTL. This keeps short leases from refreshing

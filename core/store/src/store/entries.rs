@@ -228,7 +228,7 @@ mod tests {
     use iosdb_core::Revision;
     use rand_chacha::{
         ChaCha8Rng,
-        rand_core::{RngCore, SeedableRng},
+        rand_core::{Rng, SeedableRng},
     };
 
     fn entry(key: &str, version: u64) -> Entry {

@@ -100,7 +100,7 @@ mod tests {
         for byte in [0, 1, b'a', 0x7f, 0x80, 0xff] {
             for length in [0, 1, 7, 8, 9, 16, 22, 23, 24, 25, 40] {
                 keys.push([byte].repeat(length));
-                keys.push([&[b'a'].repeat(length)[..], &[byte]].concat());
+                keys.push([&b"a".repeat(length)[..], &[byte]].concat());
             }
         }
         for left in &keys {

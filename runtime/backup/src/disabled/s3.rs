@@ -38,7 +38,7 @@ pub struct Upload(Infallible);
 
 impl Upload {
     pub fn new(path: S3Path) -> Self {
-        Self(path.0)
+        match path.0 {}
     }
 
     pub fn write(&mut self, _: &[u8]) -> io::Result<()> {

@@ -165,7 +165,9 @@ impl Upload {
         self.send_part(self.buffer.len())?;
         let response = client.send(|bucket, credentials| {
             let action = bucket.complete_multipart_upload(credentials, key, &id, self.etags.iter().map(String::as_str));
-            SignedRequest::with_body(action.clone(), action.body().into_bytes())
+            // The only error is a character that XML cannot represent, and `send_part` accepts only printable ASCII.
+            let body = action.clone().body().expect("the ETags are valid in XML");
+            SignedRequest::with_body(action, body.into_bytes())
         })?;
         // S3 may report the failure of this request with status 200, so the response body must be parsed.
         parse(response, CompleteMultipartUploadResponse::parse)?;

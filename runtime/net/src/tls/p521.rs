@@ -1,9 +1,9 @@
 //! ECDSA on the curve P-521, which `ring` lacks and etcd accepts.
 
 use p521::{
-    FieldBytes, SecretKey,
+    SecretKey,
     ecdsa::{self, Signature, VerifyingKey, signature::Signer as _, signature::hazmat::PrehashVerifier},
-    elliptic_curve::sec1::ToEncodedPoint,
+    elliptic_curve::sec1::ToSec1Point,
     pkcs8::DecodePrivateKey,
 };
 use rustls::{
@@ -62,12 +62,8 @@ struct P521 {
 
 impl SignatureVerificationAlgorithm for P521 {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        // The `p521` crate rejects a short hash. Padding it with leading zeros does not change its numeric value.
         let hash = (self.hash)(message);
-        let mut padded = FieldBytes::default();
-        let zeros = padded.len() - hash.len();
-        padded[zeros..].copy_from_slice(&hash);
-        let verify = || VerifyingKey::from_sec1_bytes(key)?.verify_prehash(&padded, &Signature::from_der(signature)?);
+        let verify = || VerifyingKey::from_sec1_bytes(key)?.verify_prehash(&hash, &Signature::from_der(signature)?);
         verify().map_err(|_| InvalidSignature)
     }
 
@@ -89,7 +85,7 @@ impl SigningKey for P521Key {
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        Some(public_key_to_spki(&alg_id::ECDSA_P521, self.0.public_key().to_encoded_point(false)))
+        Some(public_key_to_spki(&alg_id::ECDSA_P521, self.0.public_key().to_sec1_point(false)))
     }
 
     fn algorithm(&self) -> SignatureAlgorithm {
@@ -99,8 +95,9 @@ impl SigningKey for P521Key {
 
 impl Signer for P521Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signature = ecdsa::SigningKey::from_bytes(&self.0.to_bytes()).and_then(|key| key.try_sign(message));
-        Ok(signature.map_err(|error| Error::General(error.to_string()))?.to_der().as_bytes().to_vec())
+        let key = ecdsa::SigningKey::from(&self.0);
+        let signature: Signature = key.try_sign(message).map_err(|error| Error::General(error.to_string()))?;
+        Ok(signature.to_der().as_bytes().to_vec())
     }
 
     fn scheme(&self) -> SignatureScheme {

@@ -95,7 +95,7 @@ pub(super) fn address_to_peer(output: &mut Output) {
         && let RequestKey::Tag(number) = response.key()
     {
         let to = NodeSet::only(NodeId((connection.0 - FIRST_CONNECTION) as u8));
-        let response = postcard::to_allocvec(response).expect("serializing into a vector cannot fail");
+        let response = postcard::to_vec(response).expect("serializing into a vector cannot fail");
         *output = Output::Send {
             to,
             message: PeerMessage::ClusterQuery(ClusterQueryMessage::Response { number, response }.into()),

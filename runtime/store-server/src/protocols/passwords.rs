@@ -1,6 +1,6 @@
 //! Hashes and verifies passwords. That takes tens of milliseconds, so it never happens on a thread that serves clients.
 
-use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier, password_hash::SaltString};
+use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier};
 use iosdb_core::Time;
 use iosdb_gateway::{BCRYPT_COSTS, Gateway, PasswordJob, PasswordResult};
 use iosdb_net::random;
@@ -35,9 +35,8 @@ pub fn hash_password(password: &str, bcrypt_cost: Option<u32>) -> io::Result<Str
             .map_err(|error| io::Error::other(error.to_string()))?
             .format_for_version(bcrypt::Version::TwoA));
     }
-    let failed = |error: argon2::password_hash::Error| io::Error::other(error.to_string());
-    let salt = SaltString::encode_b64(&random()?.to_le_bytes()).map_err(failed)?;
-    Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(failed)?.to_string())
+    let hash = Argon2::default().hash_password_with_salt(password.as_bytes(), &random()?.to_le_bytes());
+    Ok(hash.map_err(|error| io::Error::other(error.to_string()))?.to_string())
 }
 
 fn is_match(password: &str, hash: &str) -> bool {

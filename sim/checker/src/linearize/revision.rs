@@ -362,7 +362,7 @@ fn collect_evidence<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &
             (StoreCommand::List { keys_only, .. }, CommandReply::List { pairs, .. }) => {
                 for (key, value, metadata) in pairs {
                     if let Some(metadata) = metadata {
-                        report(metadata.modified, key, Some(value).filter(|_| !keys_only));
+                        report(metadata.modified, key, (!keys_only).then_some(value));
                         report(metadata.created, key, None);
                     }
                 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::history::{Data, Metadata};
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 
 /// The random number generator for one history.

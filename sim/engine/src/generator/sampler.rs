@@ -4,7 +4,7 @@ use crate::{choice::round_to_two_digits, scenario::Target};
 use iosdb_core::NodeId;
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 
 /// Independent random sequences of a seed. Each variant names the decisions that use its sequence.

@@ -368,7 +368,7 @@ impl ModelCheck {
             if event.scenario.workload.users {
                 states.push((index, model.state().clone()));
             }
-            let client_session = Some(*session).filter(|_| !write.is_from_gateway);
+            let client_session = (!write.is_from_gateway).then_some(*session);
             let Some(caller) =
                 owners.authorized_caller((model.state(), index), client_session, &write.callers, &write.request)
             else {

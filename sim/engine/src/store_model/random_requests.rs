@@ -158,7 +158,8 @@ impl RandomRequests<'_> {
                 7 => Operation::Increment { key: self.key(), by: *self.random.pick(&[1, 1, -3, i64::MAX]) },
                 8 => Operation::PutSequential { prefix: SEQUENTIAL_PREFIX, value: self.value(), lease: self.lease() },
                 _ => {
-                    let value = Some(self.value()).filter(|_| !self.one_in(8));
+                    let value = self.value();
+                    let value = (!self.one_in(8)).then_some(value);
                     let lease = if self.one_in(8) { PutLease::Keep } else { PutLease::To(self.lease()) };
                     Operation::Put(Put { key: self.key(), value, lease, previous: self.one_in(2) })
                 }

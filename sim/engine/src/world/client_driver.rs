@@ -351,8 +351,7 @@ impl World {
                 None => return self.connections[connection.0 as usize].is_broken = false,
             },
             Scheduled::ConnectResult { client: (_, incarnation), endpoint, attempt, connection } => {
-                let endpoint_state =
-                    Some(&mut client.endpoints[endpoint]).filter(|_| client.incarnation == incarnation);
+                let endpoint_state = (client.incarnation == incarnation).then_some(&mut client.endpoints[endpoint]);
                 match endpoint_state
                     .and_then(|endpoint_state| endpoint_state.on_connect_result(endpoint, attempt, connection))
                 {

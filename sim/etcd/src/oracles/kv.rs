@@ -166,7 +166,7 @@ impl EtcdCheck {
             format_for_violation(&expected)
         );
         let changes = revisions.events(base + 1, revision).iter().map(|event| {
-            (entry_of(event).key.clone(), Some(entry_of(event).clone()).filter(|_| event.r#type() == EventType::Put))
+            (entry_of(event).key.clone(), (event.r#type() == EventType::Put).then(|| entry_of(event).clone()))
         });
         let changes = changes.collect();
         ensure!(execution.writes == changes, "revision {revision} has the changes {}", format_for_violation(&changes));

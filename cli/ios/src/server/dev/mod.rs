@@ -165,7 +165,7 @@ impl DevCluster {
     /// All ports that the members use if `base` is the first client port.
     fn ports(&self, base: u16) -> impl Iterator<Item = u16> {
         let nodes = u16::from(self.nodes);
-        let etcd = Some(ETCD_PORT_OFFSET).filter(|_| !self.has_default_ports());
+        let etcd = (!self.has_default_ports()).then_some(ETCD_PORT_OFFSET);
         let offsets = [0, PEER_PORT_OFFSET, HTTP_PORT_OFFSET].into_iter().chain(etcd);
         offsets.flat_map(move |offset| base + offset..base + offset + nodes)
     }

@@ -98,8 +98,8 @@ fn json_paths() -> Vec<(String, String)> {
     let path_of = |text: &str| {
         let (name, rest) = text.split_once('(')?;
         let is_served = METHODS.iter().any(|path| method_name(path) == name.trim());
-        Some((name.trim().to_owned(), rest.split_once("post: \"")?.1.split('"').next()?.to_owned()))
-            .filter(|_| is_served)
+        let path = rest.split_once("post: \"")?.1.split('"').next()?;
+        is_served.then(|| (name.trim().to_owned(), path.to_owned()))
     };
     definitions.split("  rpc ").filter_map(path_of).collect()
 }

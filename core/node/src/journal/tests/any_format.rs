@@ -4,7 +4,7 @@
 //! [`History::check`] allows the two exceptions from `docs/reference/faults.md`.
 
 use super::*;
-use rand::{Rng, SeedableRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
 const BLOCK: usize = 4096;
@@ -51,8 +51,8 @@ impl History {
             _ => {
                 let content = Rc::make_mut(disk.files.get_mut(&file)?);
                 let share = rng.random_range(0.0..1.0);
-                for (position, block) in content.chunks_exact_mut(BLOCK).enumerate() {
-                    let mut source = sources.iter().choose(rng)?.chunks_exact(BLOCK);
+                for (position, block) in content.as_chunks_mut::<BLOCK>().0.iter_mut().enumerate() {
+                    let mut source = sources.iter().choose(rng)?.as_chunks::<BLOCK>().0.iter();
                     match rng.random_bool(share).then(|| rng.random_range(0..4)) {
                         None => {}
                         Some(_) if reverts => block.copy_from_slice(source.nth(position).unwrap_or(&[0; BLOCK])),

@@ -12,7 +12,7 @@ use super::{
     *,
 };
 use crate::journal::RecoveredEntry;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 const SEGMENT_RECORDS: u32 = 12;

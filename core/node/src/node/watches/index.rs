@@ -170,7 +170,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
     /// Sets `last_ending_unfound` for the subtree `sorted[begin..end]`, from its root and its two halves.
     fn update_unfound(&mut self, begin: usize, end: usize) {
         let middle = begin.midpoint(end);
-        let root = Some(middle).filter(|_| self.sorted[middle].last_found_by < self.search_count);
+        let root = (self.sorted[middle].last_found_by < self.search_count).then_some(middle);
         let candidates = [root, self.last_ending_unfound(begin, middle), self.last_ending_unfound(middle + 1, end)];
         self.sorted[middle].last_ending_unfound = (self.search_count, self.last_ending_of(candidates));
     }
@@ -239,7 +239,7 @@ mod tests {
     use alloc::vec;
     use rand_chacha::{
         ChaCha8Rng,
-        rand_core::{RngCore, SeedableRng},
+        rand_core::{Rng, SeedableRng},
     };
 
     #[test]

@@ -10,7 +10,7 @@ use alloc::{collections::BTreeSet, vec};
 use core::cell::Cell;
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 
 /// A change: its revision, key and value.
@@ -107,7 +107,7 @@ impl Watchable for HistoryService {
                 return changes[0].0.into();
             }
             for change in changes.iter().filter(|change| (watch[0]..watch[1]).contains(&change.1[0])) {
-                *events = postcard::to_extend(change, core::mem::take(events)).unwrap();
+                postcard::to_extend(change, events).unwrap();
             }
         }
         from.revision.max(self.revision.next()).into()

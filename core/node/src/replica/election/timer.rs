@@ -12,7 +12,7 @@ use crate::{
     options::Options,
     time::{Nanos, Time},
 };
-use rand_chacha::{ChaCha8Rng, rand_core::RngCore};
+use rand_chacha::{ChaCha8Rng, rand_core::Rng};
 
 /// The timeout of a candidacy doubles up to this many times.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;

@@ -12,7 +12,7 @@ use crate::{
 use alloc::vec;
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 
 const TTL: Nanos = Nanos(100);

@@ -52,7 +52,7 @@ impl Head {
         let log_time = machine.log_time();
         let timestamp_filter = machine.timestamp_filter();
         let head = Self { index, log_time, timestamp_filter, configurations: history.snapshot_parts() };
-        postcard::to_allocvec(&head).expect("plain values encode")
+        postcard::to_vec(&head).expect("plain values encode")
     }
 
     fn read(part: &[u8]) -> Result<Self, SnapshotError> {

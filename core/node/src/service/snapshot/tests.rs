@@ -67,7 +67,7 @@ fn snapshot_with_overflowing_counter_is_rejected() {
     let configurations = fixture.history.snapshot_parts();
     let restore = |head: Head, parts: &[Vec<u8>]| {
         let mut stream = vec![];
-        for part in [postcard::to_allocvec(&head).unwrap()].iter().chain(parts) {
+        for part in [postcard::to_vec(&head).unwrap()].iter().chain(parts) {
             stream.extend((part.len() as u32).to_le_bytes());
             stream.extend(part);
         }

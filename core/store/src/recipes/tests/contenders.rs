@@ -4,7 +4,7 @@ use super::*;
 use crate::recipes::contender::ContenderState::{Queued, Won};
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 
 const LEASE: LeaseId = LeaseId(7);

@@ -9,7 +9,7 @@ use iosdb_core::{
 };
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 
 fn timestamp(millis: u64) -> Timestamp {

@@ -19,7 +19,7 @@ use iosdb_core::{
 };
 use rand_chacha::{
     ChaCha8Rng,
-    rand_core::{RngCore, SeedableRng},
+    rand_core::{Rng, SeedableRng},
 };
 
 fn user(name: &str) -> Caller {

@@ -268,8 +268,7 @@ impl Replica {
         if self.member.links.bootstrap.is_some() {
             return;
         }
-        let seen_disks =
-            Some(self.member.links.voting_disks()).filter(|_| self.member.reachable() == self.member.members());
+        let seen_disks = (self.member.reachable() == self.member.members()).then(|| self.member.links.voting_disks());
         let Some(directory_ids) = received.as_ref().map(|(_, directory_ids)| directory_ids.clone()).or(seen_disks)
         else {
             return;
