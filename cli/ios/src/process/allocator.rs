@@ -17,7 +17,8 @@
 #![expect(unsafe_code, reason = "the allocator is controlled by functions in C")]
 
 use libmimalloc_sys::{
-    mi_collect, mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default,
+    mi_collect, mi_option_allow_thp, mi_option_arena_purge_immediate_size, mi_option_arena_purge_mult,
+    mi_option_purge_delay, mi_option_remap_threshold, mi_option_set_default,
 };
 use std::{
     ffi::c_long,
@@ -36,6 +37,8 @@ const SHORT_PURGE_DELAY_MS: c_long = 100;
 /// The value of `mi_option_allow_thp` with which mimalloc purges any free range. By default it purges only whole huge
 /// pages, even in a process that has none, so a fragmented heap would never shrink.
 const PURGE_PARTS_OF_HUGE_PAGES: c_long = 1;
+/// A block size that no member allocates.
+const UNREACHABLE_BLOCK_KIB: c_long = 1 << 30;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that uses more memory than this gets huge pages.
 const HUGE_PAGES_FROM_BYTES: u64 = 128 << 20;
@@ -53,6 +56,9 @@ pub fn keep_free_memory() {
         // By default, mimalloc waits for a multiple of the delay.
         mi_option_set_default(mi_option_arena_purge_mult, 1);
         mi_option_set_default(mi_option_allow_thp, PURGE_PARTS_OF_HUGE_PAGES);
+        // By default, a block of 32 MiB or more skips the delay, and the thread that frees it waits for the system.
+        mi_option_set_default(mi_option_arena_purge_immediate_size, UNREACHABLE_BLOCK_KIB);
+        mi_option_set_default(mi_option_remap_threshold, 0);
     }
 }
 
