@@ -113,6 +113,25 @@ fn trace_of(scenario: &Scenario) -> (Outcome, Vec<TraceEvent>) {
 }
 
 #[test]
+fn the_operator_rejoins_a_new_member_of_an_abandoned_cluster_that_has_yielded() {
+    // The plan abandons the takeover of n0, but the operator keeps it, because the original cluster has no leader yet.
+    let text = "
+        lifecycle
+        seed 270108003359
+        when any receives Progress from=n2 nth=6 partition n0 | rest
+        when n0 steps-down takeover n0
+        when any applies index=4294967303 heal
+        at 10s resume n2
+        at 10440ms resume n1
+        at 11175ms crash n2 power for=50ms
+        run 11570ms";
+    let (outcome, trace) = trace_of(&text.parse().unwrap());
+    assert_eq!(outcome.violation, None);
+    let is_join = |event: &&TraceEvent| matches!(event, TraceEvent::Remark(text) if text.contains("lets n1 join"));
+    assert_eq!(trace.iter().filter(is_join).count(), 2);
+}
+
+#[test]
 fn different_seeds_give_different_digests() {
     let mut scenario = fault_free_scenario();
     let first = run(&scenario).digest;

@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | a leader | keeps the cluster with the highest revision, and makes every machine join that is not a member |
 //! | members whose log has forked from the leader's | stops them all, before they join again |
+//! | a member that has yielded, because its cluster was abandoned earlier | makes that machine join again |
 //! | a voter at another address than its cluster lists | updates the address |
 //! | a machine that has joined, but whose former disk has the vote | replaces that disk |
 //! | a member that is rejected as a copy, but not in quarantine | restarts it |
@@ -158,6 +159,7 @@ impl World {
                 return false;
             }
         }
+        self.let_yielded_members_join_again(operator, reports);
         let voters = membership.voters.values().filter_map(|disk| machine_at(&disk.addresses));
         let mut is_done = true;
         for machine_id in voters.chain(self.scenario.cluster.initial_members()).collect::<NodeSet>().iter() {
@@ -214,6 +216,22 @@ impl World {
             );
         }
         is_done
+    }
+
+    /// The operator may keep a cluster that the plan has abandoned. A machine that has joined it then rightly yields
+    /// to a member of the original cluster that is still running, and has to join again.
+    fn let_yielded_members_join_again(&self, operator: &mut Operator, reports: &Reports) {
+        let cluster = operator.chosen_cluster;
+        if !self.is_abandoned(cluster) {
+            return;
+        }
+        for (&machine_id, report) in reports {
+            let has_yielded =
+                report.status.cluster == cluster && matches!(report.quarantine, Some(Quarantine::TakenOver(_)));
+            if has_yielded && operator.applied_procedures.insert(("join again", machine_id, cluster)) {
+                operator.applied_procedures.remove(&("join", machine_id, cluster));
+            }
+        }
     }
 
     pub(super) fn resolve_leader(&self) -> Option<NodeId> {
