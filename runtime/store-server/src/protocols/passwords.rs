@@ -17,6 +17,8 @@ use std::{
 
 /// bcrypt ignores the rest of a longer password.
 const BCRYPT_BYTES_MAX: usize = 72;
+/// The last field of a bcrypt hash has 22 characters of salt and 31 characters of checksum.
+const BCRYPT_SALT_AND_CHECKSUM_LENGTH: usize = 53;
 /// The limit for Argon2's time cost, as a multiple of its default. The memory budget allows only the default memory
 /// cost.
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
@@ -39,9 +41,21 @@ pub fn hash_password(password: &str, bcrypt_cost: Option<u32>) -> io::Result<Str
     Ok(hash.map_err(|error| io::Error::other(error.to_string()))?.to_string())
 }
 
+/// Returns the cost of a bcrypt hash, and the hash in the standard form of 60 characters, which is the only form that
+/// the `bcrypt` crate reads. Clients can store any hash as `hashedPassword`, and these other forms must keep working:
+/// - Ios 1.0.0-rc.3 accepted repeated `$` signs, and a cost that does not have two digits.
+/// - etcd ignores any text after the checksum, such as the newline that `htpasswd` prints.
+fn parse_bcrypt_hash(hash: &str) -> Option<(u32, String)> {
+    let mut fields = hash.split('$').filter(|field| !field.is_empty());
+    let version = fields.next().filter(|version| version.starts_with('2'))?;
+    let cost = fields.next()?.parse().ok()?;
+    let salt_and_checksum = fields.next()?.get(..BCRYPT_SALT_AND_CHECKSUM_LENGTH)?;
+    Some((cost, format!("${version}${cost:02}${salt_and_checksum}")))
+}
+
 fn is_match(password: &str, hash: &str) -> bool {
-    if let Ok(parts) = hash.parse::<bcrypt::HashParts>() {
-        return BCRYPT_COSTS.contains(&parts.get_cost()) && bcrypt::verify(password, hash).unwrap_or(false);
+    if let Some((cost, standard_hash)) = parse_bcrypt_hash(hash) {
+        return BCRYPT_COSTS.contains(&cost) && bcrypt::verify(password, &standard_hash).unwrap_or(false);
     }
     let is_affordable = |params: Params| {
         params.m_cost() <= Params::DEFAULT_M_COST && params.t_cost() <= ARGON2_COST_FACTOR_MAX * Params::DEFAULT_T_COST
@@ -55,7 +69,7 @@ fn is_match(password: &str, hash: &str) -> bool {
 fn uses_bcrypt(job: &PasswordJob, bcrypt_cost: Option<u32>) -> bool {
     match job {
         PasswordJob::Hash { password } => bcrypt_cost.is_some() && password.len() <= BCRYPT_BYTES_MAX,
-        PasswordJob::Verify { hash: Some(hash), .. } => hash.parse::<bcrypt::HashParts>().is_ok(),
+        PasswordJob::Verify { hash: Some(hash), .. } => parse_bcrypt_hash(hash).is_some(),
         PasswordJob::Verify { hash: None, .. } => bcrypt_cost.is_some(),
     }
 }
@@ -149,5 +163,24 @@ mod tests {
         assert!([&argon2, &bcrypt].iter().all(|hash| is_match("secret", hash) && !is_match("Secret", hash)));
         let costly = [argon2.replace("t=2", "t=4000000000"), bcrypt.replace("$04$", "$31$")];
         assert!(costly.iter().map(String::as_str).chain(["", "secret"]).all(|hash| !is_match("secret", hash)));
+    }
+
+    #[test]
+    fn bcrypt_hashes_in_nonstandard_forms_are_verified() {
+        let standard = hash_password("secret", Some(4)).unwrap();
+        let nonstandard = [
+            standard.replace("$04$", "$4$"),
+            standard.replace("$04$", "$004$"),
+            standard.replace("$04$", "$$04$$"),
+            format!("{standard}$"),
+            format!("{standard}\n"),
+        ];
+        for hash in nonstandard {
+            assert!(is_match("secret", &hash), "{hash:?}");
+            assert!(!is_match("Secret", &hash), "{hash:?}");
+        }
+        let truncated = &standard[..standard.len() - 1];
+        assert!(!is_match("secret", truncated));
+        assert!(!is_match("secret", &format!("{truncated}é")));
     }
 }
