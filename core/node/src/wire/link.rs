@@ -8,7 +8,7 @@
 //! A chunk has this layout:
 //! ```text
 //! byte  0     0xb6, which distinguishes a chunk from a control frame
-//!       1     flags: 1 = requests an ack, 2 = more bulk data waits at the sender, 4 = is an ack
+//!       1     flags: 1 = requests an ack, 2 = the link has a backlog of bulk data, 4 = is an ack
 //!       2..6  length, little-endian; in an ack, the low bits of its sender's clock in microseconds
 //!       6..   the next bytes of the stream of bulk frames
 //! ```
@@ -83,7 +83,8 @@ pub struct Chunk<T> {
     /// Whether this chunk completes the frame.
     pub is_last: bool,
     pub wants_ack: bool,
-    /// Whether more bulk data waits at the sender. Control messages may overtake that data. The receiver reports a
+    /// Whether the link has a backlog of bulk data, so that other messages may be late. The backlog is either at the
+    /// sender, where control messages overtake it, or in the network, where they wait behind it. The receiver reports a
     /// chunk with this flag as [`Input::Transferring`](crate::interface::Input::Transferring).
     pub has_backlog: bool,
 }
@@ -159,7 +160,11 @@ impl<T: Clone> Outbox<T> {
             self.bytes_since_ack_request = 0;
             self.ack_requested_at = now;
         }
-        let has_backlog = !is_last || self.queued_bytes > free_bytes - range.len();
+        let has_data_waiting = !is_last || self.queued_bytes > free_bytes - range.len();
+        // A burst that fits into the send window leaves the outbox at once, but then delays control messages in the
+        // network's buffers. Marking only the chunks that request an ack limits the work of the receiver.
+        let has_data_in_network = wants_ack && self.window.in_flight() >= ack_interval_bytes as u64;
+        let has_backlog = has_data_waiting || has_data_in_network;
         Some(Chunk { frame, range, is_last, wants_ack, has_backlog })
     }
 
@@ -372,6 +377,20 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn a_burst_that_fits_into_the_send_window_announces_a_backlog() {
+        let mut outbox = Outbox::new(&Options::default());
+        let mut backlog_flags = Vec::new();
+        // The initial window is 32 KiB, so each frame leaves at once, and every second frame requests an ack.
+        for _ in 0..4 {
+            assert!(outbox.push((), 5000));
+            let chunk = outbox.next(Time::ZERO).unwrap();
+            assert!(chunk.is_last);
+            backlog_flags.push(chunk.has_backlog);
+        }
+        assert_eq!(backlog_flags, [false, true, false, true]);
     }
 
     #[test]

@@ -29,7 +29,7 @@ impl BulkQueue {
 }
 
 /// A chunk or an ack in transit. The arrival of a chunk is simulated only if the chunk requests an ack, or announces
-/// that more bulk data waits at the sender (a backlog).
+/// that the link has a backlog of bulk data.
 #[derive(Clone, Copy, Debug)]
 pub struct BulkQueueSignal {
     /// The sender and the receiver of the bulk data.
