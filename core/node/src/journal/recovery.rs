@@ -9,6 +9,11 @@
 //! acknowledged, and the log ends before it. Evidence of durability is a write that happens only after the record's
 //! sync: a slot, or a record of a later round. So a crash alone never looks like corruption (H8). The manifest records
 //! the decision, so that no later start makes it again.
+//!
+//! A later start replays only the records whose durability is proven. If records are lost and the id table is
+//! unreadable too, the last intact records may never get that proof. They count as lost from the first start on.
+//! Otherwise the member would not fetch them again, and would lose them at its next start, after it had reported its
+//! log as repaired. Dropping them is safe, because the loss of a tail puts every index in doubt.
 
 use super::{
     JournalError,
@@ -78,7 +83,7 @@ pub(super) fn read_log(
             // A file that has reverted to an earlier version may lack any number of later records.
             let is_up_to_date = matches_manifest
                 && !reader.slots.iter().take(entry.records as usize).any(|slot| *slot == SlotState::Blank);
-            if entry.is_closed || reader.replay_tail(entry, fold, &mut tail) && is_up_to_date {
+            if entry.is_closed || reader.replay_tail(entry, matches_manifest, fold, &mut tail) && is_up_to_date {
                 tail.next_offset = reader.next_offset(entry.records).filter(|_| matches_manifest);
                 entry.generation = stored.generation + 1;
                 entry.is_closed = tail.next_offset.is_none();
@@ -256,8 +261,16 @@ impl<'a> SegmentReader<'a> {
 
     /// Replays the tail up to its first torn record, and returns whether all records before that one are identified.
     /// Adds the records up to the first unidentified one to `entry`.
-    fn replay_tail(&mut self, entry: &mut SegmentEntry, fold: &mut LogReplayer<'_>, tail: &mut Tail) -> bool {
+    fn replay_tail(
+        &mut self,
+        entry: &mut SegmentEntry,
+        matches_manifest: bool,
+        fold: &mut LogReplayer<'_>,
+        tail: &mut Tail,
+    ) -> bool {
         let mut is_complete = true;
+        // The proof that a record is durable also covers all records before it.
+        let mut awaiting_proof = Vec::new();
         for ordinal in entry.records..entry.capacity {
             let Some(&slot) = self.slots.get(ordinal as usize) else { return false };
             let header = self.headers.get(&ordinal).copied();
@@ -279,7 +292,15 @@ impl<'a> SegmentReader<'a> {
             if is_complete {
                 entry.push(&header);
             }
-            fold.replay(&header, record);
+            awaiting_proof.push((header, record));
+            let gets_slot = slot != SlotState::Unreadable;
+            let gets_manifest_hash = is_complete && matches_manifest;
+            // If no peer can repair this log, as during a takeover, it may hold the last copy of the record.
+            if ordinal < self.durable || gets_slot || gets_manifest_hash || !fold.may_vote() {
+                for (header, record) in awaiting_proof.drain(..) {
+                    fold.replay(&header, record);
+                }
+            }
         }
         is_complete
     }

@@ -146,3 +146,24 @@ fn a_record_behind_a_torn_one_never_comes_back() {
     let recovered = harness.reopen(&options).recovered;
     assert_eq!((describe(&recovered, 1), describe(&recovered, 2), recovered.has_loss()), ("kept", "-", false));
 }
+
+/// The id table is unreadable, so only a later round can prove that a record is durable. The third record has none. If
+/// the first record is lost too, the manifest cannot list the third record either.
+#[test]
+fn two_starts_recover_the_same_records_without_an_id_table() {
+    for (is_first_record_lost, expected) in [(false, ["kept", "kept", "kept"]), (true, ["-", "kept", "-"])] {
+        let options = options(RECORDS, 4096);
+        let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+        harness.append_in_group_commits([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
+        let file = FileId::Segment(1);
+        harness.disk.unreadable_ranges.push((file, slot_offset(0), slot_offset(RECORDS)));
+        if is_first_record_lost {
+            harness.disk.write(file, data_offset(RECORDS), &[0; 8]);
+        }
+        for start in 1..=2 {
+            harness = harness.reopen(&options);
+            assert_eq!([1, 2, 3].map(|index| describe(&harness.recovered, index)), expected, "start {start}");
+            assert!(harness.recovered.has_loss());
+        }
+    }
+}
