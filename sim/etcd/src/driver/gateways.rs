@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ConnectionId, Input, NodeId, Time,
+    ConnectionId, Input, NodeId, Principal, Time,
     message::{Admin, Body, ClientResponse, Rejection, ReportedRole, RequestKey, Storage},
     service::{Costs, Permissions, Watchable},
 };
@@ -226,7 +226,10 @@ impl Driver<'_> {
     fn pass_to_node(&mut self, id: NodeId, input: Input) {
         match &input {
             Input::Client { connection, request } => {
+                // The member's own writes, such as the renewal of a token, carry the user agent of the call that caused
+                // them. However, they are not attempts of that call's operation.
                 if let Body::Write { session, sequence, .. } = request.body
+                    && request.caller.borrowed().principal() != Principal::Member
                     && let Some(position) = request.caller.borrowed().program().and_then(position_in_user_agent)
                 {
                     self.world.records[position].key = Some((session, sequence));
