@@ -84,7 +84,7 @@ pub use gateway::{Gateway, HttpRequest};
 pub use grpc::percent_decoded;
 pub use ids::HttpRequestId;
 pub use limits::{Limits, TokenTtl};
-pub use passwords::{BCRYPT_COSTS, PASSWORD_BYTES_MAX, PasswordJob, PasswordResult};
+pub use passwords::{BCRYPT_COSTS, PASSWORD_BYTES_MAX, PasswordJob, PasswordResult, parse_bcrypt_hash};
 pub use rejections::{Limit, REJECTIONS_METRIC, Rejections};
 pub use service_counts::ServiceCounts;
 pub use services::METHODS;

@@ -3,7 +3,7 @@
 use super::{AUTH, AUTH_ENABLED, DatabaseError, INVALID_RECORD, ROLES, USERS, bolt::Reader, decode};
 use crate::{
     messages::authpb::{self, permission::Type},
-    passwords::BCRYPT_COSTS,
+    passwords::{BCRYPT_COSTS, parse_bcrypt_hash},
 };
 use iosdb_store::{
     Store,
@@ -96,7 +96,7 @@ fn load_user(store: &mut Store, user: &str, Account { password_hash, roles }: &A
             Err(error) => return Err(error.to_string()),
         }
     }
-    let cost = password.and_then(|hash| hash.strip_prefix("$2")?.split('$').nth(1)?.parse::<u32>().ok());
+    let cost = password.and_then(parse_bcrypt_hash).map(|(cost, _)| cost);
     if cost > Some(*BCRYPT_COSTS.end()) {
         return Err(format!("its bcrypt cost is above {}", BCRYPT_COSTS.end()));
     }

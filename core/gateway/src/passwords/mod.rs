@@ -31,6 +31,8 @@ use std::{
 
 /// A hash with a higher cost always fails verification, because checking it would occupy the driver for seconds.
 pub const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
+/// The last field of a bcrypt hash has 22 characters of salt and 31 characters of checksum.
+const BCRYPT_SALT_AND_CHECKSUM_LENGTH: usize = 53;
 /// Maximum length of a password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 /// Maximum number of jobs that the driver runs at the same time. With etcd's default cost, a hash takes about 70 ms, so
@@ -61,6 +63,19 @@ const LOOKUP_INTERVAL: Nanos = Nanos::millis(30);
 /// How far the lookups for one user may run ahead of their average rate.
 const LOOKUP_BURST: Nanos = Nanos::millis(500);
 const OVERLOADED: Error = error::TOO_MANY_REQUESTS.with_limit(Limit::Overload);
+
+/// Returns the cost of a bcrypt hash, and the hash in the standard form of 60 characters, which is the only form that
+/// the `bcrypt` crate reads. Clients can store any hash as `hashedPassword`, and these other forms must keep working:
+/// - Ios 1.0.0-rc.3 accepted repeated `$` signs, and a cost that does not have two digits.
+/// - etcd ignores any text after the checksum, such as the newline that `htpasswd` prints.
+pub fn parse_bcrypt_hash(hash: &str) -> Option<(u32, String)> {
+    let mut fields = hash.split('$').filter(|field| !field.is_empty());
+    let version = fields.next().filter(|version| version.starts_with('2'))?;
+    let cost = fields.next()?.parse().ok()?;
+    let last_field = fields.next()?;
+    let salt_and_checksum = last_field.get(..BCRYPT_SALT_AND_CHECKSUM_LENGTH).unwrap_or(last_field);
+    Some((cost, format!("${version}${cost:02}${salt_and_checksum}")))
+}
 
 /// A hashing job for the driver. Deliberately not `Debug`, to keep passwords out of logs.
 pub enum PasswordJob {

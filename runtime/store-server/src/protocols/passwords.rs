@@ -2,7 +2,7 @@
 
 use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier};
 use iosdb_core::Time;
-use iosdb_gateway::{BCRYPT_COSTS, Gateway, PasswordJob, PasswordResult};
+use iosdb_gateway::{BCRYPT_COSTS, Gateway, PasswordJob, PasswordResult, parse_bcrypt_hash};
 use iosdb_net::random;
 use mio::Waker;
 use std::{
@@ -17,8 +17,6 @@ use std::{
 
 /// bcrypt ignores the rest of a longer password.
 const BCRYPT_BYTES_MAX: usize = 72;
-/// The last field of a bcrypt hash has 22 characters of salt and 31 characters of checksum.
-const BCRYPT_SALT_AND_CHECKSUM_LENGTH: usize = 53;
 /// The limit for Argon2's time cost, as a multiple of its default. The memory budget allows only the default memory
 /// cost.
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
@@ -39,18 +37,6 @@ pub fn hash_password(password: &str, bcrypt_cost: Option<u32>) -> io::Result<Str
     }
     let hash = Argon2::default().hash_password_with_salt(password.as_bytes(), &random()?.to_le_bytes());
     Ok(hash.map_err(|error| io::Error::other(error.to_string()))?.to_string())
-}
-
-/// Returns the cost of a bcrypt hash, and the hash in the standard form of 60 characters, which is the only form that
-/// the `bcrypt` crate reads. Clients can store any hash as `hashedPassword`, and these other forms must keep working:
-/// - Ios 1.0.0-rc.3 accepted repeated `$` signs, and a cost that does not have two digits.
-/// - etcd ignores any text after the checksum, such as the newline that `htpasswd` prints.
-fn parse_bcrypt_hash(hash: &str) -> Option<(u32, String)> {
-    let mut fields = hash.split('$').filter(|field| !field.is_empty());
-    let version = fields.next().filter(|version| version.starts_with('2'))?;
-    let cost = fields.next()?.parse().ok()?;
-    let salt_and_checksum = fields.next()?.get(..BCRYPT_SALT_AND_CHECKSUM_LENGTH)?;
-    Some((cost, format!("${version}${cost:02}${salt_and_checksum}")))
 }
 
 fn is_match(password: &str, hash: &str) -> bool {
