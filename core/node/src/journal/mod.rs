@@ -283,7 +283,8 @@ pub trait Replay {
     }
 
     /// False if the disk is only read to [rebuild a cluster](crate::recover). Lost promises do not matter then, so an
-    /// identity that lacks a used segment counts as a loss instead of an error.
+    /// identity that lacks a used segment counts as a loss instead of an error. The intact records of a newly lost tail
+    /// are all kept too, even if nothing proves that they were durable.
     fn may_vote(&self) -> bool {
         true
     }

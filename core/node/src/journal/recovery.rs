@@ -10,10 +10,10 @@
 //! sync: a slot, or a record of a later round. So a crash alone never looks like corruption (H8). The manifest records
 //! the decision, so that no later start makes it again.
 //!
-//! A later start replays only the records whose durability is proven. If records are lost and the id table is
-//! unreadable too, the last intact records may never get that proof. They count as lost from the first start on.
-//! Otherwise the member would not fetch them again, and would lose them at its next start, after it had reported its
-//! log as repaired. Dropping them is safe, because the loss of a tail puts every index in doubt.
+//! After the loss of a tail, later starts replay only those of its records whose durability is proven. If the id table
+//! is unreadable too, the last intact records may never get that proof. So the start that detects the loss drops those
+//! records as well. If it kept them, the member would not fetch them during its repair, and would lose them at its next
+//! start. Dropping them is safe, because the loss of a tail puts every index in doubt.
 
 use super::{
     JournalError,
@@ -295,7 +295,8 @@ impl<'a> SegmentReader<'a> {
             awaiting_proof.push((header, record));
             let gets_slot = slot != SlotState::Unreadable;
             let gets_manifest_hash = is_complete && matches_manifest;
-            // If no peer can repair this log, as during a takeover, it may hold the last copy of the record.
+            // Replay only what the next start will replay too. The exception is a disk that is read to rebuild a
+            // cluster, because that disk may hold the last copy of a record.
             if ordinal < self.durable || gets_slot || gets_manifest_hash || !fold.may_vote() {
                 for (header, record) in awaiting_proof.drain(..) {
                     fold.replay(&header, record);
