@@ -40,6 +40,8 @@ const PERIOD_TIMEOUTS: u64 = 4;
 const DRAIN_DISTANCE: u64 = 16;
 /// One flight raises the estimated bottleneck rate by at most `rate / RATE_GROWTH_DIVISOR`.
 const RATE_GROWTH_DIVISOR: u64 = 4;
+/// A queue is long if it takes the election timeout divided by this number to drain.
+const LONG_QUEUE_DIVISOR: u64 = 4;
 /// A short send window permits only the target delay divided by this number.
 const SHORT_DELAY_DIVISOR: u64 = 32;
 /// A send window is not shortened below this many bytes. The jitter of a disk may exceed the delay that a short send
@@ -187,6 +189,12 @@ impl SendWindow {
     /// The time that the bottleneck needs for `bytes`; `None` until the sender first saturates the bottleneck.
     pub fn transfer_time_for(&self, bytes: u64) -> Option<Nanos> {
         self.bottleneck_rate.map(|rate| Nanos(scale(bytes, NANOS_PER_SECOND, rate)))
+    }
+
+    /// Whether the bottleneck needs so long for the bytes in flight that a message behind them risks a timeout.
+    pub fn has_long_queue(&self) -> bool {
+        let long_delay = Nanos(self.election_timeout.0 / LONG_QUEUE_DIVISOR);
+        self.transfer_time_for(self.in_flight).is_some_and(|time| time >= long_delay)
     }
 
     /// Keeps the send window short for one period.

@@ -61,7 +61,7 @@ pub enum Input {
     /// A snapshot, or a segment that is no longer written, has disappeared. The node replaces it. Without this input,
     /// the scrubber notices later.
     FileMissing { file: FileId },
-    /// A bulk transfer on the link to a peer is making progress, and has not finished yet. The
+    /// Bulk data is moving on the link to a peer, and may delay other messages. The
     /// [`Outbox`](crate::wire::Outbox) tells the driver when to report this.
     Transferring { peer: NodeId },
     /// The time of day, in nanoseconds since 1970. A driver sends this input before the other inputs of each loop

@@ -162,8 +162,8 @@ impl<T: Clone> Outbox<T> {
         }
         let has_data_waiting = !is_last || self.queued_bytes > free_bytes - range.len();
         // A burst that fits into the send window leaves the outbox at once, but then delays control messages in the
-        // network's buffers. Marking only the chunks that request an ack limits the work of the receiver.
-        let has_data_in_network = wants_ack && self.window.in_flight() >= ack_interval_bytes as u64;
+        // network's buffers.
+        let has_data_in_network = self.window.has_long_queue();
         let has_backlog = has_data_waiting || has_data_in_network;
         Some(Chunk { frame, range, is_last, wants_ack, has_backlog })
     }
@@ -379,18 +379,28 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_burst_that_fits_into_the_send_window_announces_a_backlog() {
-        let mut outbox = Outbox::new(&Options::default());
-        let mut backlog_flags = Vec::new();
-        // The initial window is 32 KiB, so each frame leaves at once, and every second frame requests an ack.
-        for _ in 0..4 {
+    /// Sends 30 kB in small frames, which fit into the initial send window. Returns whether the last chunk announces a
+    /// backlog.
+    fn send_burst(outbox: &mut Outbox<()>, now: Time) -> bool {
+        let mut has_backlog = false;
+        for _ in 0..6 {
             assert!(outbox.push((), 5000));
-            let chunk = outbox.next(Time::ZERO).unwrap();
+            let chunk = outbox.next(now).unwrap();
             assert!(chunk.is_last);
-            backlog_flags.push(chunk.has_backlog);
+            has_backlog = chunk.has_backlog;
         }
-        assert_eq!(backlog_flags, [false, true, false, true]);
+        has_backlog
+    }
+
+    #[test]
+    fn a_burst_that_fits_into_the_send_window_announces_a_backlog_only_on_a_slow_link() {
+        for (burst_duration, is_slow) in [(Nanos::millis(1), false), (Nanos::millis(300), true)] {
+            let mut outbox = Outbox::new(&Options::default());
+            assert!(!send_burst(&mut outbox, Time::ZERO));
+            let now = Time::ZERO + burst_duration;
+            while outbox.on_ack(now, ChunkAck::new(now)) {}
+            assert_eq!(send_burst(&mut outbox, now), is_slow);
+        }
     }
 
     #[test]
