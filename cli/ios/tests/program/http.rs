@@ -54,6 +54,25 @@ fn text_commands_give_the_same_responses_as_the_go_prototypes_client() {
 }
 
 #[test]
+fn a_command_that_is_not_idempotent_needs_post() {
+    let (cluster, address) = start_one_member();
+    assert_eq!(get(address, "/request/put/A/1").0, 200);
+    for method in ["GET", "HEAD"] {
+        for path in ["/request/incr/n", "/request/INCR/n/2", "/request/cas/A/1/2", "/request/lease/grant/1h"] {
+            let response = exchange(address, format!("{method} {path} HTTP/1.0\r\n\r\n").as_bytes());
+            assert!(response.starts_with("HTTP/1.0 405 "), "{method} {path}: {response}");
+            assert!(response.contains("\r\nAllow: POST, OPTIONS\r\n"), "{method} {path}: {response}");
+        }
+    }
+    assert_eq!(response_status(address, "GET /request", "", b"put jobs/ a --sequential"), 405);
+    assert_eq!(cluster.ios(&["ls"]), "A, 1\n");
+    assert_eq!(cluster.ios(&["lease", "ls"]), "");
+    assert_eq!(response_status(address, "POST /request/incr/n", "", b""), 200);
+    assert_eq!(get(address, "/request/delete/A").0, 200);
+    assert_eq!(cluster.ios(&["ls"]), "n, 1\n");
+}
+
+#[test]
 fn garbage_and_slow_senders_block_no_other_client() {
     let (_cluster, address) = start_one_member();
     let mut slow_socket = connect(address);

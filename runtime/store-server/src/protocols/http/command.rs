@@ -19,7 +19,7 @@ use iosdb_core::{
     service::Access,
 };
 use iosdb_gateway::percent_decoded;
-use iosdb_store::text;
+use iosdb_store::{List, Operation, text};
 
 /// A command for the service.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,10 +50,26 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
         return Err(Response::text(405, message).with_header("Allow", METHODS));
     }
     let (access, payload) = parse(request)?;
+    if request.method() != Method::POST && !List::new(&payload).items().all(is_idempotent) {
+        let message = "not done: send this command with POST, because a proxy may repeat a GET";
+        return Err(Response::text(405, message).with_header("Allow", "POST, OPTIONS"));
+    }
     if request.method() == Method::HEAD && access == Access::Write {
-        return Err(Response::text(405, "HEAD must not change anything").with_header("Allow", "GET, POST"));
+        return Err(Response::text(405, "HEAD must not change anything").with_header("Allow", "GET, POST, OPTIONS"));
     }
     Ok(Command { access, reply_format: ReplyFormat::Text(payload.clone()), payload })
+}
+
+/// Whether executing `operation` twice has the same effect as executing it once.
+fn is_idempotent(operation: Operation<'_>) -> bool {
+    match operation {
+        Operation::Put(_) | Operation::Refresh { .. } | Operation::Revoke { .. } | Operation::Compact { .. } => true,
+        // With a limit, each execution deletes the next keys.
+        Operation::Delete { limit, .. } => limit == u32::MAX,
+        // This includes transactions. A repeated one may take its other branch, and then also reports that its
+        // condition has failed.
+        operation => !operation.writes(),
+    }
 }
 
 /// Stands in for the unparsed body of a caller who is not logged in. The gateway responds to such a caller's write with
@@ -133,7 +149,7 @@ pub(super) fn request(method: &str, path: &str, body: &'static str) -> Request<B
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_store::{Operation, encode};
+    use iosdb_store::encode;
 
     fn read(method: &str, path: &str, body: &str) -> Result<(Access, Bytes), u16> {
         let request = request(method, path, "").map(|_| body.to_owned().into());
@@ -162,6 +178,36 @@ mod tests {
         assert_eq!(read_path("GET", "/request/update/A/1;%20delete%20B"), line("update A '1; delete B'"));
         let put = encode(&[Operation::put(b"\xff", b"")]).unwrap();
         assert_eq!(read_path("GET", "/request/update/%ff/"), Ok((Access::Write, put)));
+    }
+
+    #[test]
+    fn a_line_needs_post_if_any_of_its_commands_is_not_idempotent() {
+        let not_idempotent = [
+            "incr n",
+            "put jobs/ a --sequential",
+            "delete --prefix jobs/ --limit 1",
+            "cas a 1 2",
+            "lease grant 10s",
+            "if version(a) = 0 then put a 1 else delete a",
+            "if version(a) = 0 then get a else if version(b) = 0 then incr n",
+            "put a 1; incr n",
+        ];
+        for text in not_idempotent {
+            assert_eq!([read("GET", "/request", text), read("HEAD", "/request", text)], [Err(405), Err(405)], "{text}");
+            assert_eq!(post(text), line(text));
+        }
+        let idempotent = [
+            "update a 1; delete b; get a; exists a; count; print",
+            "put a 1 --lease 7",
+            "delete --prefix jobs/",
+            "if version(a) = 0 then get a",
+            "lease refresh 7",
+            "lease revoke 7",
+            "compact 5",
+        ];
+        for text in idempotent {
+            assert_eq!(read("GET", "/request", text), line(text));
+        }
     }
 
     #[test]
