@@ -1,12 +1,14 @@
 //! `ios lock` and related commands against real members. Nobody else gets a lock while the holder's command runs.
 
-use crate::fixture::{Cluster, assert_success, eventually, pages::transcript};
+use crate::fixture::{Cluster, assert_success, backups::restore_cluster, eventually, pages::transcript};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs,
     io::{BufRead, BufReader},
     path::PathBuf,
     process::{Child, Command, Stdio},
+    thread::sleep,
+    time::Duration,
 };
 
 /// A running `ios` command, and the file that receives its standard error. Dropping it kills the process.
@@ -234,6 +236,29 @@ fn a_shorter_period_applies_at_once() {
     let code = |period| exit_code_and_stderr(&cluster, &["lock", "job", "--once-per", period, "--", "true"]).0;
     assert_eq!((code("7d"), code("1d")), (0, 3));
     eventually("the shorter period is over", || code("200ms") == 0);
+}
+
+#[test]
+fn a_period_ends_on_time_after_an_outage_and_after_a_restore() {
+    let (mut cluster, backup) = start_one_member();
+    let run = |cluster: &Cluster, name, period, script| {
+        exit_code_and_stderr(cluster, &["lock", name, "--once-per", period, "--", "sh", "-c", script]).0
+    };
+    assert_eq!(run(&cluster, "daily", "1d", "true"), 0);
+    // The period counts from the start of the run, so less than half of it has to pass after the run.
+    assert_eq!(run(&cluster, "frequent", "8s", "sleep 4"), 0);
+    cluster.ios(&["backup", backup.to_str().unwrap()]);
+    cluster.kill(0);
+    sleep(Duration::from_millis(3300));
+    cluster.start_member(0);
+    cluster.leader();
+    assert_eq!(run(&cluster, "frequent", "8s", "true"), 0, "after an outage");
+    assert_eq!(run(&cluster, "daily", "1d", "true"), 3);
+    cluster.kill(0);
+
+    let restored = restore_cluster(1, &backup, &[]);
+    assert_eq!(run(&restored, "frequent", "8s", "true"), 0, "after a restore");
+    assert_eq!(run(&restored, "daily", "1d", "true"), 3);
 }
 
 #[test]
