@@ -262,6 +262,34 @@ fn a_period_ends_on_time_after_an_outage_and_after_a_restore() {
 }
 
 #[test]
+fn nested_names_have_their_own_holders() {
+    let (cluster, _) = start_one_member();
+    let hold = |arguments: &[&str]| {
+        let holder =
+            RunningCommand::start(&cluster, &[arguments, &["--", "sh", "-c", "echo held >&2; sleep 600"]].concat());
+        eventually("the command waits or runs", || !holder.stderr().is_empty());
+        assert_eq!(holder.stderr(), "held\n", "{arguments:?}");
+        holder
+    };
+    let _nested = [hold(&["elect", "scheduler/eu", "eu"]), hold(&["semaphore", "scheduler/1f", "--permits", "3"])];
+    assert_eq!(exit_code_and_stderr(&cluster, &["leader", "scheduler"]).0, 3);
+    assert_eq!(exit_code_and_stderr(&cluster, &["lock", "scheduler", "--try", "--", "true"]).0, 0);
+    assert_eq!(
+        exit_code_and_stderr(&cluster, &["semaphore", "scheduler", "--permits", "2", "--try", "--", "true"]).0,
+        0
+    );
+
+    let _outer = hold(&["elect", "scheduler", "global"]);
+    let _later = [hold(&["lock", "scheduler/us"]), hold(&["lock", "scheduler/eu/west"])];
+    assert_eq!(cluster.ios(&["leader", "scheduler"]), "global\n");
+    assert_eq!(cluster.ios(&["leader", "scheduler/eu"]), "eu\n");
+    let (code, error) = exit_code_and_stderr(&cluster, &["lock", "scheduler", "--try", "--", "true"]);
+    assert!(code == 9 && error.contains("is ahead: global"), "{code}: {error}");
+    let listing = cluster.ios(&["lock", "ls", "-o", "simple"]);
+    assert_eq!(listing.matches(", holds, ").count(), 5, "{listing}");
+}
+
+#[test]
 fn lock_value_identifies_the_holder_but_omits_the_arguments_of_its_command() {
     let (cluster, _) = start_one_member();
     for arguments in [&["lock", "job"][..], &["semaphore", "pool", "--permits", "2"]] {

@@ -63,6 +63,26 @@ fn a_key_without_a_lease_does_not_count_as_a_leader() {
 }
 
 #[test]
+fn an_election_ignores_the_candidates_of_nested_names() {
+    let (_cluster, store) = start_one_member();
+    // These keys fill more than one page.
+    let lease = store.grant(Duration::from_secs(600)).unwrap();
+    let keys =
+        (0..1100).map(|number| Operation::put_with_lease(format!("scheduler/{number:x}/{lease}"), "nested", lease));
+    store.commit(&keys.fold(Transaction::new(), Transaction::then)).unwrap();
+    let election = store.election("scheduler").wait_timeout(Duration::ZERO);
+    let value_of = |leader: Option<Leader>| leader.map(|leader| leader.value);
+    assert_eq!(election.leader().unwrap(), None);
+    let mut leaders = election.observe().unwrap();
+    assert_eq!(leaders.next().unwrap().unwrap(), None);
+
+    let _leadership = election.campaign("global").unwrap();
+    assert_eq!(value_of(election.leader().unwrap()).unwrap(), "global");
+    assert_eq!(value_of(leaders.next().unwrap().unwrap()).unwrap(), "global");
+    assert!(matches!(election.campaign("second"), Err(StoreError::NotObtained(WhyNotObtained::Busy { .. }))));
+}
+
+#[test]
 fn lock_is_first_at_risk_and_then_lost_when_the_cluster_does_not_respond() {
     let (mut cluster, store) = start_one_member();
     let lock = store.lock("job").ttl(Duration::from_secs(2)).acquire().unwrap();

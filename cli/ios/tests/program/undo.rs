@@ -109,7 +109,7 @@ fn locks_of_all_kinds_are_listed_with_holders_and_waiters() {
     let listing = cluster.ios(&["lock", "ls", "-o", "simple"]);
     let cells = |row: &str| [0, 1, 2, 6, 8, 10].map(|column| row.split(", ").nth(column).unwrap()).join(" ");
     let expected = [
-        "a lock waits scheduler 4 ",
+        "a lock holds scheduler 4 ",
         "a/b lock holds scheduler 2 ",
         "e election holds scheduler 3 me",
         "s semaphore(2) holds scheduler 5 ",

@@ -54,9 +54,7 @@ pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Er
             waiter_count: queue.waiters().len() as i64,
             waiters: queue.waiters().take(LISTED_PARTICIPANTS_MAX).map(to_lock_participant).collect(),
         };
-        // The search for the holders of a lock `a` visits all participants of nested locks such as `a/b`. Each of those
-        // participants counts as one byte of the response, so that many nested locks cannot make one page expensive.
-        bytes += lock.encoded_len() + queue.nested_count;
+        bytes += lock.encoded_len();
         locks.push(lock);
     }
     Ok(LocksResponse { locks, ..Default::default() })

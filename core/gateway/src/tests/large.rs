@@ -336,21 +336,22 @@ fn the_writes_of_an_undo_count_against_the_request_memory() {
 }
 
 #[test]
-fn a_page_of_locks_is_bounded_for_many_holders_and_for_nested_names() {
+fn a_page_of_locks_is_bounded_for_many_holders_and_for_many_locks() {
     let mut world = World::new();
     let mut write = |operation: Operation<'_>| _ = world.execute(Access::Write, &encode_list(&[operation])).unwrap();
     for lease in (1..=3000).map(LeaseId) {
         write(Operation::Grant { lease, ttl: Nanos::secs(60) });
-        let key = format!("s{}{:x}-of-9999", "/".repeat(lease.0.min(100) as usize), lease.0);
-        write(Operation::put_with_lease(key.as_bytes(), b"", lease));
+        let key = format!("s{}{:x}-of-9999", "/".repeat(lease.0.min(200) as usize), lease.0);
+        let value = vec![b'v'; if lease.0 < 200 { 1000 } else { 0 }];
+        write(Operation::put_with_lease(key.as_bytes(), &value, lease));
     }
     let mut page = |cursor: String| -> LocksResponse {
         world.call("/iospb.Holders/Locks", &LocksRequest { prefix: bytes("s"), cursor: cursor.into() }).unwrap()
     };
     let first = page(String::new());
-    let last = page(format!("s{}", "/".repeat(99)));
-    assert!(first.more && first.locks.len() < 50);
-    assert_eq!((last.locks[0].holders.len(), last.locks[0].holder_count, last.locks[0].waiter_count), (100, 2901, 0));
+    let last = page(format!("s{}", "/".repeat(199)));
+    assert!(first.more && first.locks.len() < 150);
+    assert_eq!((last.locks[0].holders.len(), last.locks[0].holder_count, last.locks[0].waiter_count), (100, 2801, 0));
 }
 
 #[test]

@@ -144,7 +144,7 @@ fn lock_fails_without_its_lease_or_key() {
 
 #[test]
 fn any_older_key_is_ahead_in_the_queue() {
-    for key in ["m/without-lease", "m/f-of-3"] {
+    for key in ["m/without-lease", "m/f-of-3", "m/nested/f"] {
         let mut world = world_with_leases();
         world.put(key, "v");
         let leader: LeaderResponse =

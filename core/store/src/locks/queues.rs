@@ -28,9 +28,6 @@ pub struct Queue<'a> {
     pub permits: u32,
     /// The number of holders. They are the first participants in the queue.
     pub holder_count: usize,
-    /// The number of participants in nested queues, such as the queue `a/b` within `a`. The search for the holders
-    /// visits each of those participants, so this number measures the cost of listing this queue.
-    pub nested_count: usize,
     rows: &'a Rows,
 }
 
@@ -92,10 +89,10 @@ impl LockListing {
     pub fn queues(&self, from: &[u8]) -> impl Iterator<Item = Queue<'_>> {
         self.queues
             .range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
-            .map(|(name, rows)| self.queue(name, rows))
+            .map(|(name, rows)| Self::queue(name, rows))
     }
 
-    fn queue<'a>(&'a self, name: &'a [u8], rows: &'a Rows) -> Queue<'a> {
+    fn queue<'a>(name: &'a [u8], rows: &'a Rows) -> Queue<'a> {
         let permits_of = |participant: &Participant<'_>| {
             lock_request_of(participant.key, participant.lease).map_or(1, |(_, permits)| permits)
         };
@@ -106,20 +103,10 @@ impl LockListing {
             1 => "election",
             _ => "semaphore",
         };
-        // A participant of `a` also waits for the keys of `a/b`. The byte `0` follows `/` in ASCII, so this range
-        // covers all names that begin with `NAME/`.
-        let [start, end] = [b"/", b"0"].map(|byte| Bytes::from([name, byte].concat()));
-        let nested = self.queues.range(start..end).take_while(|_| first.key != name);
-        let mut nested_tokens: Vec<Revision> =
-            nested.flat_map(|(_, rows)| rows.keys().map(|(token, _)| *token)).collect();
-        nested_tokens.sort_unstable();
-        let is_holder = |(participants_ahead, participant): &(usize, Participant<'_>)| {
-            let participants_ahead =
-                participants_ahead + nested_tokens.partition_point(|token| *token < participant.token);
-            participants_ahead < permits as usize && permits_of(participant) == permits
-        };
-        let holder_count = rows.values().map(|row| Participant::of(row)).enumerate().take_while(is_holder).count();
-        Queue { name, kind, permits, holder_count, nested_count: nested_tokens.len(), rows }
+        let is_holder = |participant: &Participant<'_>| permits_of(participant) == permits;
+        let holder_count =
+            rows.values().map(|row| Participant::of(row)).take(permits as usize).take_while(is_holder).count();
+        Queue { name, kind, permits, holder_count, rows }
     }
 }
 

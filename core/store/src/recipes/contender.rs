@@ -1,7 +1,8 @@
 //! A contender for a lock or an election, with a lease that the caller keeps alive. The contender implements etcd's
 //! `Lock` and `Campaign` calls. So unlike a [`LockRequest`](super::LockRequest), it follows etcd in these points:
 //!
-//! - Every older key under `NAME/` is ahead of the contender in the queue, even a key without a lease.
+//! - Every older key under `NAME/` is ahead of the contender in the queue, even a key without a lease, or
+//!   the key of a [nested name](super::queue).
 //! - If the contender's key already exists, the contender *adopts* it: it keeps the key's position in the queue, and
 //!   writes its own value.
 //! - If the key is deleted after the contender has written it, the contender has lost, and does not queue again.

@@ -24,14 +24,17 @@
 
 mod lock_request;
 mod contender;
+mod leader;
 mod lease;
 mod observer;
+mod queue;
 mod waiter;
 mod requests;
 
 pub use contender::{Contender, ContenderState};
+pub use leader::{ElectionState, Leader, LeaderSearch};
 pub use lock_request::{EndReason, LockOwnership, LockRequest, LockRequestOptions};
-pub use observer::{Leader, Observer};
+pub use observer::Observer;
 pub use waiter::{Fence, PERMITS_MAX, Target};
 
 use alloc::{string::String, vec::Vec};

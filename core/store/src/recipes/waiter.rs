@@ -3,6 +3,7 @@
 //! Each participant attaches a key `NAME/<lease id in hexadecimal>` to its lease. The keys with the lowest create
 //! revisions hold the permits. A lock or an election has one permit. This is the layout of etcd's own locks and
 //! elections. A participant is part of a [`LockRequest`](super::LockRequest) or a [`Contender`](super::Contender).
+//! The keys of [nested names](super::queue) are not part of the queue.
 //!
 //! With N > 1 permits, the key ends in `-of-N`. A participant never holds a permit while a key with a different N is
 //! ahead of it. The participant fails if the oldest key of the queue has a different N, and otherwise waits until no
@@ -16,6 +17,7 @@
 
 use super::{
     Report,
+    queue::{QueueEntry, QueueScan, ScannedQueue, is_nested, prefix_of},
     requests::{LINEARIZABLE_READ, RecipeReply, Requests, StepContext, Watcher, unexpected_response},
 };
 use crate::{
@@ -37,8 +39,6 @@ use iosdb_core::{
 
 /// Maximum number of permits of a semaphore. Each read of the queue returns about one key per permit.
 pub const PERMITS_MAX: u32 = 1000;
-/// How many keys of the queue are read to find the oldest one, when participants disagree about the number of permits.
-const CONFLICT_SCAN_MAX: u32 = 4 * PERMITS_MAX;
 
 /// The lock, election or semaphore that a participant queues for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -126,8 +126,8 @@ pub(super) struct Waiter {
     watcher: Watcher,
     /// The keys that are watched for deletion: those just ahead, or this participant's key once it holds a permit.
     watched_keys: Vec<Bytes>,
-    /// Whether a key ahead in the queue had a different number of permits.
-    has_permit_conflict: bool,
+    /// Set while the whole queue is read, because the keys just ahead do not decide whether a permit is free.
+    scan: Option<QueueScan>,
     /// Whether an attempt to put the key has been executed, or may have been.
     may_have_entered: bool,
     /// Whether the participant behaves like etcd's own recipes. [`super::contender`] lists what that means.
@@ -174,8 +174,8 @@ impl OwnKey {
         Compare { target: crate::Target::Modified(self.modified), ..self.fence.compare() }
     }
 
-    fn matches(&self, pair: &Pair<'_>) -> bool {
-        (&self.fence.key[..], self.fence.token) == (pair.key, pair.metadata.created)
+    fn matches(&self, entry: &QueueEntry) -> bool {
+        self.fence.key == entry.key && self.fence.token == entry.created
     }
 }
 
@@ -202,7 +202,7 @@ impl Waiter {
             own_key: None,
             watcher,
             watched_keys: Vec::new(),
-            has_permit_conflict: false,
+            scan: None,
             may_have_entered: false,
             is_etcd_compatible: false,
         }
@@ -269,6 +269,7 @@ impl Waiter {
     pub fn leave(&mut self, context: &mut StepContext) {
         self.own_key = None;
         self.watched_keys.clear();
+        self.scan = None;
         self.requests.abandon();
         self.watcher.close(context);
     }
@@ -291,20 +292,21 @@ impl Waiter {
     }
 
     fn encode_request(&self, kind: RequestKind) -> Bytes {
-        let prefix = [&self.target.name[..], b"/"].concat();
+        let prefix = prefix_of(&self.target.name);
         let mut end = Vec::new();
         let queue = Range {
             order: Order { by: SortBy::Created, descending: true },
-            limit: if self.has_permit_conflict { CONFLICT_SCAN_MAX } else { self.target.permits + 1 },
+            limit: self.target.permits + 1,
             part: Part::Keys,
             ..Range::new(Keys::with_prefix(&prefix, b"", &mut end))
         };
         let value = Some(&self.target.value[..]);
         let encode = |operation| Bytes::from(encode_list(&[operation]));
         match &self.own_key {
-            Some(own_key) if kind == RequestKind::Read => {
-                encode(Operation::Range(Range { created: (Revision(0), own_key.fence.token), ..queue }))
-            }
+            Some(own_key) if kind == RequestKind::Read => match &self.scan {
+                Some(scan) => scan.request(),
+                None => encode(Operation::Range(Range { created: (Revision(0), own_key.fence.token), ..queue })),
+            },
             Some(own_key) => {
                 // A delayed retry must not restore an old value, so each attempt requires an unchanged modify revision.
                 let key = &own_key.fence.key[..];
@@ -317,8 +319,9 @@ impl Waiter {
                 let key = self.target.key(lease);
                 let put = Put { key: &key, value, lease: PutLease::To(lease), previous: false };
                 let transaction = Transaction::default().when(Compare::absent(&key)).then(Operation::Put(put));
-                let transaction = transaction.then(Operation::Range(queue)).otherwise(Operation::get(&key));
-                encode(transaction.operation())
+                // A scan follows in separate requests, and needs only the revision of the new key.
+                let read = if self.scan.is_some() { Range::new(Keys::One(&key)) } else { queue };
+                encode(transaction.then(Operation::Range(read)).otherwise(Operation::get(&key)).operation())
             }
         }
     }
@@ -345,13 +348,21 @@ impl Waiter {
                 return Ok(());
             }
             RecipeReply::Rejected(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseNotFound),
+            RecipeReply::Rejected(error)
+                if kind != RequestKind::Proclaim
+                    && !self.is_etcd_compatible
+                    && QueueScan::can_recover_from(&error, self.scan.is_some()) =>
+            {
+                self.start_scan();
+                return Ok(());
+            }
             RecipeReply::Rejected(error) => return Err(WaitError::Fatal(error.to_string())),
             RecipeReply::Fatal(reason) => return Err(WaitError::Fatal(reason)),
         };
         self.may_have_entered = true;
         match (kind, &outcomes[..], &mut self.own_key) {
             (RequestKind::Read, [crate::OperationReply::Found(queue)], _) => {
-                return self.process_queue(context, revision, queue);
+                return self.process_read(context, revision, queue);
             }
             (
                 RequestKind::Enter,
@@ -359,7 +370,9 @@ impl Waiter {
                 own_key,
             ) => {
                 *own_key = queue.first().map(|newest| OwnKey { is_own_write: true, ..OwnKey::new(&newest, value) });
-                return self.process_queue(context, revision, queue);
+                if self.scan.is_none() {
+                    return self.process_read(context, revision, queue);
+                }
             }
             (RequestKind::Proclaim, [crate::OperationReply::Written { .. }], Some(own_key)) => {
                 own_key.value = value;
@@ -428,32 +441,66 @@ impl Waiter {
         }
     }
 
-    /// Processes a read of the queue at `revision`. `queue` lists this participant's key and then the keys ahead of
+    fn start_scan(&mut self) {
+        self.scan = Some(QueueScan::new(self.target.name.clone()));
+    }
+
+    /// Whether `key`, which is under `NAME/`, takes part in this participant's queue.
+    fn is_in_queue(&self, key: &[u8]) -> bool {
+        self.is_etcd_compatible || !is_nested(&self.target.name, key)
+    }
+
+    /// Whether `key` belongs to a participant with a different number of permits.
+    fn has_permit_conflict(&self, key: &[u8]) -> bool {
+        !self.is_etcd_compatible && self.target.conflicting_permits(key).is_some()
+    }
+
+    /// Processes a page of the scan, or else the newest keys under `NAME/` up to this participant's key. If they do not
+    /// show enough of the queue, the own key stays stale, so another read follows.
+    fn process_read(
+        &mut self,
+        context: &mut StepContext,
+        revision: Revision,
+        found: &RangeResult<'_>,
+    ) -> Result<(), WaitError> {
+        if let Some(scan) = &mut self.scan {
+            let Some(ScannedQueue { revision, mut entries }) = scan.on_page(revision, found) else { return Ok(()) };
+            self.scan = None;
+            entries.retain(|entry| self.own_key.as_ref().is_some_and(|own_key| entry.created <= own_key.fence.token));
+            entries.reverse();
+            return self.process_queue(context, revision, &entries);
+        }
+        // A nested key hides a key of the queue. In a conflict about the number of permits, the oldest key decides.
+        let needs_older_keys = |pair: Pair<'_>| !self.is_in_queue(pair.key) || self.has_permit_conflict(pair.key);
+        if found.more && found.pairs.items().any(needs_older_keys) {
+            self.start_scan();
+            return Ok(());
+        }
+        let queue: Vec<_> = found.pairs.items().filter(|pair| self.is_in_queue(pair.key)).map(QueueEntry::of).collect();
+        self.process_queue(context, revision, &queue)
+    }
+
+    /// Processes the queue as it was at `revision`. `queue` lists this participant's key and then the keys ahead of
     /// that key, newest first.
     fn process_queue(
         &mut self,
         context: &mut StepContext,
         revision: Revision,
-        queue: &RangeResult<'_>,
+        queue: &[QueueEntry],
     ) -> Result<(), WaitError> {
-        let is_own = |pair: &Pair<'_>| self.own_key.as_ref().is_some_and(|own_key| own_key.matches(pair));
-        if !queue.first().as_ref().is_some_and(is_own) {
+        let is_own = |entry: &QueueEntry| self.own_key.as_ref().is_some_and(|own_key| own_key.matches(entry));
+        if !queue.first().is_some_and(is_own) {
             self.leave(context);
             return Ok(());
         }
-        let pairs_to_check = || queue.pairs.items().filter(|_| !self.is_etcd_compatible);
-        if let Some(pair) = pairs_to_check().find(|pair| pair.metadata.lease == LeaseId::NONE) {
-            return Err(WaitError::Fatal(name_in_use(&self.target.name, pair.key)));
+        if !self.is_etcd_compatible
+            && let Some(entry) = queue.iter().find(|entry| entry.lease == LeaseId::NONE)
+        {
+            return Err(WaitError::Fatal(name_in_use(&self.target.name, &entry.key)));
         }
-        let has_permit_conflict = pairs_to_check().any(|pair| self.target.conflicting_permits(pair.key).is_some());
-        if has_permit_conflict && queue.more && !self.has_permit_conflict {
-            // `is_stale` stays set, so the queue is read again, this time as far back as its oldest key.
-            self.has_permit_conflict = true;
-            return Ok(());
-        }
-        self.has_permit_conflict = has_permit_conflict;
-        let oldest = queue.pairs.items().last().expect("the queue contains this participant's key");
-        if let Some(holder_permits) = self.target.conflicting_permits(oldest.key).filter(|_| has_permit_conflict) {
+        let has_permit_conflict = queue.iter().any(|entry| self.has_permit_conflict(&entry.key));
+        let oldest = queue.last().expect("the queue contains this participant's key");
+        if let Some(holder_permits) = self.target.conflicting_permits(&oldest.key).filter(|_| has_permit_conflict) {
             let key = oldest.key.escape_ascii();
             let own_permits = self.target.permits;
             return Err(WaitError::Fatal(format!(
@@ -463,8 +510,7 @@ impl Waiter {
         }
         let own_key = self.own_key.as_mut().expect("the key was found above");
         let permits = self.target.permits as usize;
-        let keys_ahead = queue.pairs.items().skip(1).take(permits);
-        let mut keys_ahead = keys_ahead.map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
+        let mut keys_ahead: Vec<Bytes> = queue.iter().skip(1).take(permits).map(|entry| entry.key.clone()).collect();
         own_key.is_holder = keys_ahead.len() < permits && !has_permit_conflict;
         own_key.is_stale = false;
         if own_key.is_holder {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use iosdb_core::Revision;
 use iosdb_engine_client::monitor::monitor;
 use iosdb_store::{
-    Keys, Operation, OperationReply, Order, Range, SortBy,
-    recipes::{Leader, Observer, RecipeInput},
+    OperationReply,
+    recipes::{Leader, LeaderSearch, Observer, RecipeInput},
 };
 use std::{
     future::poll_fn,
@@ -50,16 +50,20 @@ impl Election {
     /// Fails if the cluster does not respond within the store's timeout, or rejects the read. Returns
     /// [`StoreError::NotObtained`] if unrelated data is stored under the election's name.
     pub async fn leader(&self) -> Result<Option<Leader>, StoreError> {
-        let name = &self.0.target.name[..];
-        let prefix = [name, b"/"].concat();
-        let mut end = Vec::new();
-        let order = Order { by: SortBy::Created, descending: false };
-        let oldest = Range { order, limit: 1, ..Range::new(Keys::with_prefix(&prefix, b"", &mut end)) };
-        let leader = self.0.store.call(Operation::Range(oldest), |_, outcome| match outcome {
-            OperationReply::Found(found) => Some(found.first().map(|pair| Leader::of(name, &pair)).transpose()),
-            _ => None,
-        });
-        leader.await?.map_err(|reason| StoreError::NotObtained(WhyNotObtained::Impossible(reason)))
+        let mut search = LeaderSearch::new(&self.0.target.name);
+        loop {
+            let reply = self.0.store.send(search.request()).await?;
+            match reply.outcome() {
+                Ok(OperationReply::Found(found)) => match search.on_found(reply.revision, &found) {
+                    Ok(Some(state)) => return Ok(state.leader),
+                    Ok(None) => {}
+                    Err(reason) => return Err(StoreError::NotObtained(WhyNotObtained::Impossible(reason))),
+                },
+                Ok(_) => return Err(StoreError::UnexpectedReply),
+                Err(StoreError::Refused(error)) => search.on_rejection(error).map_err(StoreError::Refused)?,
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Follows the election: reports the current leader, and then each later one.

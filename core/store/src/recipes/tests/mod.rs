@@ -15,6 +15,7 @@ use iosdb_core::{
 };
 
 mod contenders;
+mod nested_names;
 
 const TTL: Nanos = Nanos::secs(9);
 
@@ -869,14 +870,14 @@ fn a_leader_whose_key_was_recreated_has_lost() {
 }
 
 #[test]
-fn a_permit_conflict_is_reported_even_if_the_queue_is_too_long_to_read() {
+fn a_permit_conflict_is_reported_even_if_the_queue_has_several_pages() {
     let mut harness = Harness::new();
     let lease = LeaseId(7);
     harness.apply_directly(Operation::Grant { lease, ttl: TTL });
     for number in 0..=4 * PERMITS_MAX {
         harness.apply_directly(Operation::put_with_lease(format!("pool/{number:x}-of-2").as_bytes(), b"", lease));
     }
-    harness.start(new_request(Some(Target::lock("pool")), 1)).respond(0).respond(0).respond(0);
+    harness.start(new_request(Some(Target::lock("pool")), 1)).respond_to_all(0);
     assert!(harness.transcript.contains("the number of permits is 2"), "{}", harness.transcript);
 }
 
