@@ -335,6 +335,21 @@ fn elections_agree_with_ios_elect() {
 }
 
 #[test]
+fn elections_ignore_the_leaders_of_nested_names() {
+    let examples = ExampleCluster::start(Setup::Certificate);
+    let lease = examples.etcdctl("lease grant 600").split(' ').nth(1).unwrap().to_owned();
+    for client in examples.clients() {
+        examples.etcdctl(&format!("put app/{client}/eu/{lease} nested --lease {lease}"));
+        let candidate_file = format!("{client}-candidate");
+        let _candidate = examples.run(client, &format!("elect app/{client} outer"), &candidate_file);
+        let _observer = examples.run(client, &format!("leader app/{client}"), client);
+        wait_until("the observer reports a leader", || examples.lines(client).iter().any(|line| line != "nobody"));
+        assert_eq!(examples.lines(client).last().unwrap(), "outer");
+        examples.wait_for_line(&candidate_file, "leads");
+    }
+}
+
+#[test]
 fn watches_survive_a_restart_and_a_compaction() {
     check_watches(Setup::Password);
 }

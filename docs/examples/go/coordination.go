@@ -114,6 +114,15 @@ type Pair struct{ Key, Value string }
 
 // Follow passes all keys with the prefix to apply, the oldest first: now, and after changes, until it returns false.
 func (cluster *Cluster) Follow(ctx context.Context, prefix string, apply func([]Pair) bool) error {
+	return cluster.follow(ctx, prefix, true, apply)
+}
+
+// FollowQueue is like Follow, for the holder and the waiters of a lock. It leaves out the keys of nested names.
+func (cluster *Cluster) FollowQueue(ctx context.Context, name string, apply func([]Pair) bool) error {
+	return cluster.follow(ctx, name+"/", false, apply)
+}
+
+func (cluster *Cluster) follow(ctx context.Context, prefix string, nested bool, apply func([]Pair) bool) error {
 	oldestFirst := clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend)
 	var previous []Pair
 	for {
@@ -123,7 +132,9 @@ func (cluster *Cluster) Follow(ctx context.Context, prefix string, apply func([]
 		}
 		pairs := []Pair{}
 		for _, pair := range found.Get().Kvs {
-			pairs = append(pairs, Pair{string(pair.Key), string(pair.Value)})
+			if key := string(pair.Key); nested || !strings.Contains(key[len(prefix):], "/") {
+				pairs = append(pairs, Pair{key, string(pair.Value)})
+			}
 		}
 		if !reflect.DeepEqual(pairs, previous) && !apply(pairs) {
 			return nil
@@ -151,7 +162,7 @@ type Lock struct {
 	endStream context.CancelFunc
 }
 
-// WithLock waits for its turn, and calls work: the oldest key below `name/` holds the lock.
+// WithLock waits for its turn, and calls work: the oldest key `name/ID` holds the lock.
 func (cluster *Cluster) WithLock(ctx context.Context, name, value string, work func(*Lock) error) error {
 	var lease *clientv3.LeaseGrantResponse
 	err := cluster.Retry(ctx, func(ctx context.Context, etcd *clientv3.Client) (err error) {
@@ -184,7 +195,7 @@ func (cluster *Cluster) WithLock(ctx context.Context, name, value string, work f
 		}
 		return false // The key is gone, so the next refresh fails.
 	}
-	if err := cluster.Follow(ctx, name+"/", mustWait); err != nil {
+	if err := cluster.FollowQueue(ctx, name, mustWait); err != nil {
 		return err
 	}
 	if err := lock.refresh(ctx); err != nil {
@@ -195,7 +206,9 @@ func (cluster *Cluster) WithLock(ctx context.Context, name, value string, work f
 
 // Check fails unless the lease lasts for the margin. It sends no request.
 func (lock *Lock) Check() error {
-	if expires := lock.expires.Load(); expires == nil || time.Until(*expires) < margin {
+	expires := lock.expires.Load()
+	// The monotonic clock stands still while the machine is suspended, so the time of day (Round(0)) counts too.
+	if expires == nil || time.Until(*expires) < margin || time.Until(expires.Round(0)) < margin {
 		return ErrLockLost
 	}
 	return nil

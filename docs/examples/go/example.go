@@ -45,7 +45,7 @@ func run(ctx context.Context, args []string) error {
 			return ErrLockLost
 		})
 	case len(args) == 2 && args[0] == "leader":
-		return cluster.Follow(ctx, args[1]+"/", func(candidates []Pair) bool {
+		return cluster.FollowQueue(ctx, args[1], func(candidates []Pair) bool {
 			fmt.Println(append(candidates, Pair{Value: "nobody"})[0].Value)
 			return true
 		})

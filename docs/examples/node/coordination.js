@@ -56,10 +56,12 @@ function ask(stream, request) {
 }
 
 // Yields a Map of all keys with the prefix, the oldest first: now, and after changes.
-async function* follow(prefix) {
+// With `nested: false`, keys with a slash after the prefix are left out.
+async function* follow(prefix, { nested = true } = {}) {
   const { start: key, end: range_end } = Range.prefix(prefix);
   for (let previous; ; await sleep(100)) {
-    const { kvs, header } = await retry((etcd) => etcd.kv.range({ key, range_end }));
+    const { kvs: all, header } = await retry((etcd) => etcd.kv.range({ key, range_end }));
+    const kvs = all.filter((pair) => nested || !pair.key.includes("/", key.length));
     kvs.sort((a, b) => Number(BigInt(a.create_revision) - BigInt(b.create_revision)));
     if (!isDeepStrictEqual(kvs, previous)) yield new Map(kvs.map((pair) => [`${pair.key}`, `${pair.value}`]));
     previous = kvs;
@@ -70,9 +72,12 @@ async function* follow(prefix) {
   }
 }
 
+// The monotonic clock stands still while the machine is suspended, and the time of day can be set back.
+const readClocks = () => [performance.now(), Date.now()];
+
 class LockLost extends Error {}
 
-// Waits for its turn, and calls `work(lock)`: the oldest key below `name/` holds the lock.
+// Waits for its turn, and calls `work(lock)`: the oldest key `name/ID` holds the lock.
 async function withLock(name, value, work) {
   const { ID } = await retry((etcd) => etcd.leaseClient.leaseGrant({ TTL: TTL / 1000 }));
   const key = `${name}/${BigInt(ID).toString(16)}`;
@@ -82,12 +87,13 @@ async function withLock(name, value, work) {
   let token, expires;
 
   async function refresh() {
-    const end = await retry(async (etcd) => {
-      const sent = performance.now(); // The time counts from the request, because the answer may be late.
+    const ends = await retry(async (etcd) => {
+      const sent = readClocks(); // The time counts from the request, because the answer may be late.
       await etcd.get(key); // The library renews an expired login for this call, but not for a stream.
-      return sent + 1000 * (await ask(await etcd.leaseClient.leaseKeepAlive(), { ID })).TTL;
+      const refreshed = await ask(await etcd.leaseClient.leaseKeepAlive(), { ID });
+      return sent.map((start) => start + 1000 * refreshed.TTL);
     }, signal);
-    expires = (await createRevision()) === token ? end : -Infinity;
+    expires = (await createRevision()) === token ? ends : [-Infinity, -Infinity];
   }
 
   async function keepAlive() {
@@ -96,7 +102,8 @@ async function withLock(name, value, work) {
 
   // Throws LockLost unless the lease lasts for MARGIN more milliseconds. Sends no request.
   function check() {
-    if (signal.aborted || performance.now() + MARGIN > expires) throw new LockLost("the lock may be lost");
+    const mayExpire = readClocks().some((now, clock) => now + MARGIN > expires[clock]);
+    if (signal.aborted || mayExpire) throw new LockLost("the lock may be lost");
   }
 
   // Writes only if the lock is still held when the write arrives.
@@ -111,7 +118,7 @@ async function withLock(name, value, work) {
     await retry((etcd) => etcd.put(key).value(value).lease(ID).exec());
     token = await createRevision();
     keepAlive().catch((error) => signal.aborted || console.error(error));
-    for await (const queue of follow(`${name}/`)) {
+    for await (const queue of follow(`${name}/`, { nested: false })) {
       if (!token || !queue.has(key)) throw new LockLost("the place in the queue is lost");
       if (queue.keys().next().value === key) break;
     }

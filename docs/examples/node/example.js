@@ -21,7 +21,9 @@ async function main(command, name, value) {
       }
     });
   } else if (command === "leader" && name) {
-    for await (const candidates of follow(`${name}/`)) console.log([...candidates.values()][0] ?? "nobody");
+    for await (const candidates of follow(`${name}/`, { nested: false })) {
+      console.log([...candidates.values()][0] ?? "nobody");
+    }
   } else if (command === "config" && name) {
     for await (const config of follow(name)) console.log([...config].map((pair) => pair.join("=")).join(" "));
   } else {

@@ -60,13 +60,18 @@ def encode(text):
     return b64encode(text.encode()).decode()
 
 
-def follow(prefix):
-    """Yields a dict of all keys with the prefix, the oldest first: now, and after changes."""
+def follow(prefix, nested=True):
+    """Yields a dict of all keys with the prefix, the oldest first: now, and after changes.
+
+    With `nested=False`, keys with a slash after the prefix are left out.
+    """
     keys = {"key": encode(prefix), "range_end": encode(prefix[:-1] + chr(ord(prefix[-1]) + 1))}
     previous = None
     while True:
         found = retry(lambda etcd: etcd.post(etcd.get_url("kv/range"), json=keys))
         pairs = sorted(found.get("kvs", []), key=lambda pair: int(pair["create_revision"]))
+        if not nested:
+            pairs = [pair for pair in pairs if b"/" not in b64decode(pair["key"]).removeprefix(prefix.encode())]
         if pairs != previous:
             yield {b64decode(pair["key"]).decode(): b64decode(pair.get("value", "")).decode() for pair in pairs}
         previous = pairs
@@ -79,12 +84,17 @@ def follow(prefix):
         time.sleep(0.1)
 
 
+def read_clocks():
+    """The monotonic clock stands still while the machine is suspended, and the time of day can be set back."""
+    return time.monotonic(), time.time()
+
+
 class LockLost(Exception):
     pass
 
 
 class Lock:
-    """`with Lock(name, value)` waits for its turn: the oldest key below `name/` holds the lock."""
+    """`with Lock(name, value)` waits for its turn: the oldest key `name/ID` holds the lock."""
 
     def __init__(self, name, value):
         self._prefix, self._value = f"{name}/", value
@@ -97,7 +107,7 @@ class Lock:
             retry(lambda etcd: etcd.put(self.key.encode(), self._value.encode(), self._lease))
             self.token = self._create_revision()
             threading.Thread(target=self._keep_alive, args=[self._released], daemon=True).start()
-            for queue in follow(self._prefix):
+            for queue in follow(self._prefix, nested=False):
                 if not self.token or self.key not in queue:
                     raise LockLost("the place in the queue is lost")
                 if next(iter(queue)) == self.key:
@@ -115,7 +125,7 @@ class Lock:
 
     def check(self):
         """Raises LockLost unless the lease lasts for MARGIN more seconds. Sends no request."""
-        if self._released.is_set() or time.monotonic() + MARGIN > self._expires:
+        if self._released.is_set() or any(now + MARGIN > end for now, end in zip(read_clocks(), self._expires)):
             raise LockLost("the lock may be lost")
 
     def put(self, key, value):
@@ -135,8 +145,9 @@ class Lock:
 
     def _refresh(self):
         # The time counts from the request, because the answer may be late.
-        sent, ttl = retry(lambda etcd: (time.monotonic(), Lease(self._lease.id, etcd).refresh()))
-        self._expires = sent + ttl if self._create_revision() == self.token else -math.inf
+        sent, ttl = retry(lambda etcd: (read_clocks(), Lease(self._lease.id, etcd).refresh()))
+        has_key = self._create_revision() == self.token
+        self._expires = [start + ttl if has_key else -math.inf for start in sent]
 
     def _keep_alive(self, released):
         while not released.wait(TTL / 10):

@@ -19,7 +19,7 @@ match sys.argv[1:]:
                 print(f"{value} leads", flush=True)
                 time.sleep(1)  # Your work.
     case ["leader", name]:
-        for candidates in follow(f"{name}/"):
+        for candidates in follow(f"{name}/", nested=False):
             print(next(iter(candidates.values()), "nobody"), flush=True)
     case ["config", prefix]:
         for config in follow(prefix):
