@@ -41,6 +41,7 @@ fn choose_lock_kind(rng: &mut Sampler, is_calm: bool, workload: &mut Workload) {
     }
     workload.observers = if workload.lock_kind == LockRequestKind::Election { rng.range(0, 2) as u8 } else { 0 };
     workload.recipe_client_faults = !is_calm && !rng.one_in(3);
+    workload.has_nested_lock = workload.lockers > 1 && rng.one_in(3);
 }
 
 /// Each kind of call is enabled with probability 2/3.

@@ -408,6 +408,7 @@ record! { Workload {
     "watches" => watches, "The number of watches that each client opens.";
     "lockers" => lockers, "The number of clients that compete for a lock, and write while they hold it.";
     "claim" => lock_kind;
+    "nested_lock" => has_nested_lock;
     "observers" => observers;
     "claim_faults" => recipe_client_faults;
     "lease" => lease;

@@ -207,6 +207,9 @@ pub struct Workload {
     pub lockers: u8,
     /// What the lockers compete for.
     pub lock_kind: LockRequestKind,
+    /// Whether every third locker and observer uses a name that is nested in the name of the others. It has no effect
+    /// on a lease or a contender.
+    pub has_nested_lock: bool,
     /// The number of clients that observe the current holder, if there are lockers.
     pub observers: u8,
     /// Whether the clients that run recipes (lockers and observers) get faults of their own: clock errors, early
@@ -331,6 +334,7 @@ impl Default for Workload {
             watches: 0,
             lockers: 0,
             lock_kind: LockRequestKind::Lock,
+            has_nested_lock: false,
             observers: 0,
             recipe_client_faults: false,
             lease: Nanos::ZERO,

@@ -41,7 +41,9 @@ use iosdb_store::{
         Report, Target,
     },
 };
-use oracle::{GUARDED_KEY, LOCK_NAME, LockEvent, LockLog, QUEUE_PREFIX, describe_leader, target_noun};
+use oracle::{
+    GUARDED_KEY, LOCK_NAME, LockEvent, LockLog, NESTED_LOCK_NAME, QUEUE_PREFIX, describe_leader, target_noun,
+};
 use std::{collections::BTreeMap, fmt::Debug};
 use waits::RequestLog;
 
@@ -63,6 +65,8 @@ const FAILURES_MAX: u8 = 4;
 /// The recipes of one client.
 #[derive(Debug, Default)]
 struct Recipes {
+    /// Whether the client's lock request and observer use [`NESTED_LOCK_NAME`].
+    is_nested: bool,
     lock_request: Option<SimLockRequest>,
     /// The number of lock requests begun, over all incarnations.
     lock_requests_begun: u64,
@@ -150,18 +154,31 @@ pub struct Locks;
 
 struct State {
     clients: Vec<Recipes>,
-    log: LockLog,
+    outer_log: LockLog,
+    nested_log: LockLog,
+}
+
+impl State {
+    /// The log of the lock that a client uses.
+    fn log(&self, client: u8) -> &LockLog {
+        if self.clients[usize::from(client)].is_nested { &self.nested_log } else { &self.outer_log }
+    }
+
+    fn log_mut(&mut self, client: u8) -> &mut LockLog {
+        if self.clients[usize::from(client)].is_nested { &mut self.nested_log } else { &mut self.outer_log }
+    }
 }
 
 impl WorkloadState for State {
     fn observe(&mut self, event: &Event<'_>) -> Verdict {
-        self.log.observe(event)
+        self.outer_log.observe(event)?;
+        self.nested_log.observe(event)
     }
 
     fn add_waits(&self, event: &Event<'_>, client: u8, waits: &mut ClientWaits) {
         self.clients[usize::from(client)].add_waits(
             client,
-            &self.log,
+            self.log(client),
             event.scenario.workload.lock_kind.permits(),
             waits,
         );
@@ -184,8 +201,16 @@ impl Workload for Locks {
         if scenario.workload.lockers == 0 && scenario.workload.etcd.clients == 0 && !has_lines {
             return None;
         }
-        let clients = (0..scenario.cluster.clients).map(|_| Recipes::default()).collect();
-        Some(Box::new(State { clients, log: LockLog::default() }))
+        // As in etcd, a contender also waits for the keys of nested names.
+        let has_nested_lock =
+            scenario.workload.has_nested_lock && scenario.workload.lock_kind != LockRequestKind::Contender;
+        let recipes_of = |client| Recipes { is_nested: has_nested_lock && client % 3 == 1, ..Recipes::default() };
+        let clients = (0..scenario.cluster.clients).map(recipes_of).collect();
+        Some(Box::new(State {
+            clients,
+            outer_log: LockLog::new(LOCK_NAME),
+            nested_log: LockLog::new(NESTED_LOCK_NAME),
+        }))
     }
 
     fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
@@ -234,7 +259,7 @@ fn unfinished_lock_requests(world: &World) -> Option<&'static str> {
         None
     } else if state.clients.iter().any(|recipes| recipes.lock_request.is_some()) {
         Some("a lock request has not finished")
-    } else if state.log.has_stale_observer() {
+    } else if state.outer_log.has_stale_observer() || state.nested_log.has_stale_observer() {
         Some("an observer has not reported the last change of the leader")
     } else {
         // If the leader is not a stable member, the stable members might never learn that a key is gone.
@@ -285,7 +310,8 @@ impl Driver<'_> {
 
     /// Passes an event to the oracle. Returns false if it is a violation.
     fn notify_oracle(&mut self, lock_event: LockEvent<'_>) -> bool {
-        self.world.check(|state: &mut State, event| state.log.observe_client(event, lock_event))
+        self.world
+            .check(|state: &mut State, event| state.log_mut(lock_event.client()).observe_client(event, lock_event))
     }
 
     fn schedule_recipe_step(&mut self, client_id: u8, after: Nanos, step: LockStep) {
@@ -302,7 +328,8 @@ impl Driver<'_> {
             self.schedule_lock_request(client_id);
         }
         if observes {
-            self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(LOCK_NAME.as_bytes()), 0));
+            let name = self.state().log(client_id).name;
+            self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(name.as_bytes()), 0));
             self.notify_oracle(LockEvent::ObserverBegan(client_id));
             self.schedule_recipe_step(client_id, Nanos::ZERO, LockStep::Input(OBSERVER_ID, RecipeInput::Wake));
         }
@@ -450,10 +477,11 @@ impl Driver<'_> {
             Nanos::ZERO => (sample_duration(150, LEASE_TTL_MAX.0 / 1_000_000, 1), sample_duration(0, 300, 2)),
             ttl => (ttl, self.world.scenario.run),
         };
+        let name = self.state().log(client_id).name;
         let target = match workload.lock_kind {
-            LockRequestKind::Lock => Some(Target::lock(LOCK_NAME)),
-            LockRequestKind::Election => Some(Target::election(LOCK_NAME, "0")),
-            LockRequestKind::Semaphore(permits) => Some(Target::semaphore(LOCK_NAME, permits.into())),
+            LockRequestKind::Lock => Some(Target::lock(name)),
+            LockRequestKind::Election => Some(Target::election(name, "0")),
+            LockRequestKind::Semaphore(permits) => Some(Target::semaphore(name, permits.into())),
             LockRequestKind::Lease | LockRequestKind::Contender => None,
         };
         let is_fast = choose.chance(250_000, Stream::LockRequest, &[rng_key[0]]);
@@ -583,7 +611,9 @@ impl Driver<'_> {
                         .trace_client_action(client_id, "observes", || format!("observes {}", describe_leader(leader)));
                 }
             }
-            Report::Waiting { .. } => {}
+            Report::Waiting { predecessor } => {
+                self.notify_oracle(LockEvent::Waiting { client: client_id, predecessor: &predecessor });
+            }
         }
     }
 
@@ -592,7 +622,8 @@ impl Driver<'_> {
         let workload = &self.world.scenario.workload;
         let kind = workload.lock_kind;
         let should_compact = workload.recipe_client_faults;
-        let exclusive_fence = holding.fence.clone().filter(|_| kind.permits() == 1);
+        let guards_key = kind.permits() == 1 && !self.recipes(client_id).is_nested;
+        let exclusive_fence = holding.fence.clone().filter(|_| guards_key);
         let fence = holding.fence.clone();
         let salt = holding.fence.as_ref().map_or(id, |fence| fence.token.0);
         if self.start_holding(client_id, &holding) {
@@ -633,7 +664,7 @@ impl Driver<'_> {
 
     /// Reports to the oracle that the client holds the lock. Returns whether the lock is newly acquired.
     fn start_holding(&mut self, client_id: u8, holding: &LockOwnership) -> bool {
-        let is_new = self.state().log.holding(client_id).is_none_or(|before| before.fence != holding.fence);
+        let is_new = self.state().log(client_id).holding(client_id).is_none_or(|before| before.fence != holding.fence);
         if self.notify_oracle(LockEvent::Held { client: client_id, holding })
             && is_new
             && let Some(Fence { token, .. }) = holding.fence
@@ -646,7 +677,9 @@ impl Driver<'_> {
     }
 
     fn stop_holding(&mut self, client_id: u8) {
-        if let Some(&LockOwnership { fence: Some(Fence { token, .. }), .. }) = self.state().log.holding(client_id) {
+        if let Some(&LockOwnership { fence: Some(Fence { token, .. }), .. }) =
+            self.state().log(client_id).holding(client_id)
+        {
             let target_noun = target_noun(self.world.scenario.workload.lock_kind);
             let text = || format!("stops holding {target_noun} (fencing token {token})");
             self.world.trace_client_action(client_id, "stops holding", text);
@@ -709,7 +742,7 @@ impl Driver<'_> {
             self.world.scenario.workload.lease > Nanos::ZERO || self.do_refreshes_exceed_capacity();
         for client_id in 0..self.world.scenario.cluster.clients {
             self.drop_planned_locks(client_id);
-            let should_release = do_waiters_give_up || self.state().log.holding(client_id).is_some();
+            let should_release = do_waiters_give_up || self.state().log(client_id).holding(client_id).is_some();
             if let Some(id) = self
                 .recipes(client_id)
                 .lock_request

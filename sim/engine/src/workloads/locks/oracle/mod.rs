@@ -8,6 +8,7 @@
 //! - A leader's proclaimed value never reverts to an earlier one.
 //! - An observer reports only states that the election really had, in the order in which they occurred. It eventually
 //!   reports the last state.
+//! - A client waits only for a key of its own lock, and never for a key of a name that is nested in the lock's name.
 //!
 //! What holders believe is checked only if the clocks are steady. Fencing must work with any clocks.
 
@@ -28,9 +29,11 @@ use std::collections::BTreeMap;
 
 /// The name of the lock, election or semaphore.
 pub const LOCK_NAME: &str = "lock";
-/// The key prefix of the lock's queue.
+/// The name of a second lock, whose keys are under the prefix of the first. Its last part looks like a lease id.
+pub const NESTED_LOCK_NAME: &str = "lock/1f";
+/// The key prefix of the queues of both locks.
 pub const QUEUE_PREFIX: &[u8] = b"lock/";
-/// The key that holders write.
+/// The key that the holders of [`LOCK_NAME`] write.
 pub const GUARDED_KEY: &[u8] = b"guarded";
 
 /// The largest rate error of members' clocks that recipes tolerate in addition to that of their own clock, in parts per
@@ -46,6 +49,7 @@ pub enum LockEvent<'a> {
     /// `is_rejected` means that the recipe's last request failed because of a denial, an alarm or a limit. Such a
     /// failure is allowed here, because the oracles `permissions` and `model` check it.
     Ended { client: u8, end: &'a EndReason, is_rejected: bool },
+    Waiting { client: u8, predecessor: &'a [u8] },
     /// The client knows that it holds nothing, or has died.
     Dropped(u8),
     /// The store has acknowledged the revocation of the holder's lease.
@@ -55,9 +59,25 @@ pub enum LockEvent<'a> {
     LeaderObserved { client: u8, leader: Option<&'a Leader> },
 }
 
-/// The state of the lock as clients see it, and as the store has executed it.
+impl LockEvent<'_> {
+    pub fn client(self) -> u8 {
+        match self {
+            Self::Held { client, .. }
+            | Self::Ended { client, .. }
+            | Self::Waiting { client, .. }
+            | Self::Dropped(client)
+            | Self::Released { client, .. }
+            | Self::ObserverBegan(client)
+            | Self::ObserverEnded(client)
+            | Self::LeaderObserved { client, .. } => client,
+        }
+    }
+}
+
+/// The state of one lock as clients see it, and as the store has executed it.
 #[derive(Debug)]
 pub struct LockLog {
+    pub name: &'static str,
     /// For each holder: its latest report that it holds the lock. Removed when the client stops holding or dies.
     holders: BTreeMap<u8, LockOwnership>,
     /// The fencing token of the latest holder.
@@ -79,11 +99,12 @@ struct ObserverProgress {
     has_reported: bool,
 }
 
-impl Default for LockLog {
-    fn default() -> Self {
+impl LockLog {
+    pub fn new(name: &'static str) -> Self {
         let holders = BTreeMap::new();
         let observers = BTreeMap::new();
         Self {
+            name,
             holders,
             last_token: Revision(0),
             last_written_token: 0,
@@ -92,9 +113,12 @@ impl Default for LockLog {
             observers,
         }
     }
-}
 
-impl LockLog {
+    /// Whether this is the key of a participant: the lock's name, a slash, and an id.
+    fn is_queue_key(&self, key: &[u8]) -> bool {
+        key.iter().rposition(|byte| *byte == b'/').is_some_and(|slash| key[..slash] == *self.name.as_bytes())
+    }
+
     pub fn holding(&self, client_id: u8) -> Option<&LockOwnership> {
         self.holders.get(&client_id)
     }
@@ -159,7 +183,12 @@ impl LockLog {
             LockEvent::ObserverBegan(client) => self.begin_observing(client),
             LockEvent::ObserverEnded(client) => _ = self.observers.remove(&client),
             LockEvent::LeaderObserved { client, leader } => self.check_observed(event, client, leader)?,
-            LockEvent::Ended { .. } => {}
+            LockEvent::Waiting { client, predecessor } if !self.is_queue_key(predecessor) => {
+                let key = predecessor.escape_ascii();
+                let text = format!("c{client} waits for {key}, which is not in the queue of {}", self.name);
+                return event.violation(Oracle::Lock, text);
+            }
+            LockEvent::Ended { .. } | LockEvent::Waiting { .. } => {}
         }
         Ok(())
     }
@@ -193,7 +222,8 @@ impl LockLog {
         Ok(())
     }
 
-    fn keys_before(&self, token: Revision) -> usize {
+    /// The number of keys in the queue that were created before the revision `token`.
+    pub fn keys_before(&self, token: Revision) -> usize {
         self.queue.iter().filter(|entry| entry.fence.token < token).count()
     }
 
@@ -237,7 +267,7 @@ impl LockLog {
                 return event.violation(Oracle::Lock, text);
             }
         }
-        if !key.starts_with(QUEUE_PREFIX) {
+        if !self.is_queue_key(key) {
             return Ok(());
         }
         let replaced_number = self.record(change).and_then(|value| parse_number(&value));

@@ -42,7 +42,7 @@ impl Run {
 
 /// Returns the oracle that reports a violation in these events, if one does.
 fn violated_oracle(kind: LockRequestKind, events: impl FnOnce(&mut Run)) -> Option<Oracle> {
-    let mut run = Run { fixture: Fixture::new(""), log: LockLog::default(), violated: None };
+    let mut run = Run { fixture: Fixture::new(""), log: LockLog::new(LOCK_NAME), violated: None };
     run.fixture.scenario.workload.lock_kind = kind;
     events(&mut run);
     run.violated
@@ -130,4 +130,21 @@ fn observer_reports_real_leaders_in_order() {
     assert_eq!((observed(&[5], true), observed(&[5, 6], false)), (None, None));
     assert_eq!(observed(&[6, 5], false), LOCK_VIOLATION, "an earlier leader");
     assert_eq!(observed(&[7], true), LOCK_VIOLATION, "a candidate that never led");
+}
+
+#[test]
+fn nested_key_is_neither_ahead_nor_the_leader() {
+    let nested = Fence { key: "lock/1f/4".into(), token: Revision(4) };
+    let after_nested_key = |lock_event: LockEvent<'_>| {
+        violated_oracle(LockRequestKind::Election, |run| {
+            run.report(LockEvent::ObserverBegan(0));
+            change(run, &nested.key, 4, Some("0"));
+            run.report(lock_event);
+        })
+    };
+    assert_eq!(after_nested_key(LockEvent::Held { client: 0, holding: &holding(5, Time::NEVER) }), None);
+    assert_eq!(after_nested_key(LockEvent::Waiting { client: 0, predecessor: b"lock/1f" }), None);
+    assert_eq!(after_nested_key(LockEvent::Waiting { client: 0, predecessor: &nested.key }), LOCK_VIOLATION);
+    let leader = Leader { fence: nested.clone(), value: "0".into() };
+    assert_eq!(after_nested_key(LockEvent::LeaderObserved { client: 0, leader: Some(&leader) }), LOCK_VIOLATION);
 }
