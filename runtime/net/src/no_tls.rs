@@ -40,6 +40,10 @@ impl Session {
         match *self {}
     }
 
+    pub fn check_failure(&self) -> Result<(), crate::tls_error::TlsError> {
+        match *self {}
+    }
+
     pub fn send(&mut self, _: &[u8]) {}
 
     pub(crate) fn unsent(&self) -> usize {

@@ -60,7 +60,8 @@ pub enum PipeError {
     /// A system call failed.
     #[error("{0}")]
     Io(io::Error),
-    /// The other end has violated the TLS protocol. The send queue holds a TLS alert to tell it so.
+    /// The other end has violated the TLS protocol, or the session has used up its keys. An alert that tells the other
+    /// end is in the send queue, or has been sent.
     #[error("{0}")]
     Tls(TlsError),
 }
@@ -296,7 +297,7 @@ impl Pipe {
         }
     }
 
-    /// Sends as much as the socket accepts.
+    /// Sends as much as the socket accepts. If TLS has failed, this sends the alert, and then returns the error.
     pub fn flush(&mut self) -> Result<(), PipeError> {
         self.queue_encrypted();
         while self.is_writable && self.queued_bytes > 0 {
@@ -308,7 +309,7 @@ impl Pipe {
                 Err(error) => return Err(PipeError::Io(error)),
             }
         }
-        Ok(())
+        self.tls.as_ref().map_or(Ok(()), |tls| tls.check_failure()).map_err(PipeError::Tls)
     }
 
     /// Makes one write system call. Most responses are a single chunk, which is cheaper to send with a plain write than
@@ -331,7 +332,8 @@ impl Pipe {
         self.queued_bytes() + self.sent_bytes_of_first_chunk
     }
 
-    /// Queues the `close_notify` alert, if TLS is in use. Nothing may be queued afterwards.
+    /// Queues the `close_notify` alert, if TLS is in use. Nothing may be queued afterwards, and whatever arrives over
+    /// TLS is discarded.
     pub fn finish(&mut self) {
         self.tls.iter_mut().for_each(|tls| tls.close());
         self.queue_encrypted();

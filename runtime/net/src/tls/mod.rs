@@ -11,6 +11,8 @@ mod constraints;
 mod encoding;
 mod expiry;
 #[cfg(test)]
+mod failure_tests;
+#[cfg(test)]
 mod hostile_tests;
 mod names;
 #[cfg(feature = "etcd-tls")]

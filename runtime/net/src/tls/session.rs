@@ -26,6 +26,7 @@ const RECORD_BYTES: usize = 16 << 10;
 pub struct Session {
     connection: Connection,
     side: Side,
+    state: State,
     records: RecordCounter,
     /// Plaintext that is not encrypted yet. Small messages gather here and share one record.
     unsent: Vec<u8>,
@@ -36,10 +37,21 @@ pub struct Session {
     /// Whether the handshake failure was already reported. More data may arrive and cause another failure, which must
     /// not be reported.
     is_failure_reported: bool,
-    /// Why the handshake has failed.
+    /// Why the handshake has failed. Unlike the error in `state`, it outlives [`Session::close`].
     failure: Option<String>,
     /// `Some` only if this side is a member and requires a certificate from the other side.
     last_check: Option<CertificateCheck>,
+}
+
+/// A session that is not open has sent its last alert. It discards all plaintext, and passes no more records to
+/// `rustls`, which must not be made to send a second alert.
+#[derive(Debug)]
+enum State {
+    Open,
+    /// The owner must close the connection, because data may have been lost.
+    Failed(TlsError),
+    /// The owner has ended the session, and expects nothing more from it.
+    Closed,
 }
 
 /// The latest check of the other side's certificate.
@@ -63,6 +75,7 @@ impl Session {
         Self {
             connection,
             side,
+            state: State::Open,
             records: RecordCounter::default(),
             unsent: Vec::new(),
             encrypted_bytes: 0,
@@ -185,8 +198,17 @@ impl Session {
 
     /// Decrypts received bytes, and passes the plaintext to `consume`. After an error, [`Session::take_output`]
     /// returns a TLS alert for the other side.
-    pub fn receive(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), TlsError> {
+    pub fn receive(&mut self, bytes: &[u8], consume: impl FnMut(&[u8])) -> Result<(), TlsError> {
         self.has_received_data = true;
+        if matches!(self.state, State::Open)
+            && let Err(error) = self.decrypt(bytes, consume)
+        {
+            self.fail(error);
+        }
+        self.check_failure()
+    }
+
+    fn decrypt(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), TlsError> {
         while !bytes.is_empty() && !self.records.is_over_limit() {
             let unread = bytes;
             let length = self.connection.read_tls(&mut bytes).map_err(|error| TlsError::Other(error.to_string()))?;
@@ -195,7 +217,7 @@ impl Session {
                 return Ok(());
             }
             self.records.count_records(&unread[..length]);
-            self.connection.process_new_packets().map_err(|error| self.record_failure(&error))?;
+            self.connection.process_new_packets().map_err(|error| self.explain(&error))?;
             if let Some(CertificateCheck { expires: expires @ None, certificates, client, .. }) = &mut self.last_check
                 && !self.connection.is_handshaking()
             {
@@ -217,22 +239,33 @@ impl Session {
         }
         if self.records.is_over_limit() {
             let reason = "the other side has sent too many TLS records without data, such as key updates";
-            self.failure = Some(reason.to_owned());
             return Err(TlsError::Other(reason.to_owned()));
         }
         Ok(())
     }
 
-    fn record_failure(&mut self, error: &Error) -> TlsError {
-        let error = match self.side {
+    fn explain(&self, error: &Error) -> TlsError {
+        match self.side {
             Side::Client => verify::client_error(error),
             side => TlsError::Other(verify::explain(error, side)),
-        };
-        self.failure = Some(error.to_string());
-        error
+        }
     }
 
-    /// Queues plaintext for [`Session::take_output`].
+    fn fail(&mut self, error: TlsError) {
+        self.failure = Some(error.to_string());
+        self.state = State::Failed(error);
+    }
+
+    /// Fails if the session can carry no more data. The caller should then send the result of
+    /// [`Session::take_output`], which ends with an alert for the other side, and must close the connection.
+    pub fn check_failure(&self) -> Result<(), TlsError> {
+        match &self.state {
+            State::Failed(error) => Err(error.clone()),
+            State::Open | State::Closed => Ok(()),
+        }
+    }
+
+    /// Queues plaintext for [`Session::take_output`]. If it cannot be encrypted, [`Session::check_failure`] says why.
     pub fn send(&mut self, plaintext: &[u8]) {
         if self.unsent.len() + plaintext.len() < RECORD_BYTES {
             self.unsent.extend_from_slice(plaintext);
@@ -250,6 +283,7 @@ impl Session {
     pub(crate) fn close(&mut self) {
         self.encrypt(&[]);
         self.connection.send_close_notify();
+        self.state = State::Closed;
     }
 
     /// Encrypted bytes for the socket.
@@ -269,13 +303,21 @@ impl Session {
     /// count as queued.
     fn encrypt(&mut self, more: &[u8]) {
         let length = self.unsent.len() + more.len();
-        if self.connection.is_handshaking() {
+        if !matches!(self.state, State::Open) {
+            self.unsent.clear();
+        } else if self.connection.is_handshaking() {
             self.unsent.extend_from_slice(more);
         } else if length > 0 {
             let written = self.connection.writer().write_vectored(&[IoSlice::new(&self.unsent), IoSlice::new(more)]);
-            assert!(written.is_ok_and(|written| written == length), "the buffer of `rustls` has no limit");
-            self.encrypted_bytes += length;
             self.unsent.clear();
+            // Without a buffer limit or an earlier error, `rustls` takes everything unless its keys are used up. With
+            // AES-GCM, that happens after 2^24 records. TLS 1.3 renews its keys in time.
+            if written.is_ok_and(|written| written == length) {
+                self.encrypted_bytes += length;
+            } else {
+                let reason = "the connection has used up its keys, which TLS 1.2 cannot renew";
+                self.fail(TlsError::Other(reason.to_owned()));
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 //! `openssl`.
 
 mod clients;
+mod corrupted_records;
 mod members;
 mod renewal;
 mod with_users;
