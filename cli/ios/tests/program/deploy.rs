@@ -57,6 +57,14 @@ fn deployments_replace_lost_disks_and_never_bootstrap_on_restart() {
 }
 
 #[test]
+fn systemd_restarts_a_member_after_a_panic_but_not_after_a_divergence() {
+    let unit = read_deploy_file("systemd/ios.service");
+    let restart_settings: Vec<&str> = unit.lines().filter(|line| line.starts_with("Restart")).collect();
+    // With 5 s between starts, systemd's default limit of 5 starts in 10 s is never reached.
+    assert_eq!(restart_settings, ["Restart=on-failure", "RestartSec=5", "RestartPreventExitStatus=12"]);
+}
+
+#[test]
 fn every_configuration_lists_its_members() {
     let dir = tempfile::tempdir().unwrap();
     for (name, members) in [("image", "0"), ("systemd", "0"), ("compose", "0, 1, 2")] {
