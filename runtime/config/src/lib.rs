@@ -163,7 +163,11 @@ impl ClusterFile {
         let name = path.display().to_string();
         let text = read_file(path)?;
         let members = Self::parse(&name, &text)?.members.len();
-        let mut tables: toml::Table = text.parse().expect("the same text was just parsed successfully");
+        // Unlike the parser above, a table has no room for an integer of 2^63 or more.
+        let mut tables: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+            let line = error.span().map(|span| text[..span.start].split('\n').count());
+            ConfigError { file: name, line, message: error.message().to_owned() }
+        })?;
         tables.remove("member");
         tables.remove("tls");
         if let Some(toml::Value::Table(node)) = tables.get_mut("node") {

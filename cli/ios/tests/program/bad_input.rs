@@ -55,6 +55,13 @@ fn a_local_cluster_of_too_many_members_is_rejected() {
 }
 
 #[test]
+fn a_local_cluster_rejects_an_integer_that_toml_cannot_hold() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = write_config(directory.path(), &format!("[node]\nmemory = {}", u64::MAX));
+    assert_rejected(&["dev", "--config", &config], 2, &["ios.toml:2", "too large"]);
+}
+
+#[test]
 fn an_unknown_key_is_reported_with_its_line_and_a_suggestion() {
     let directory = tempfile::tempdir().unwrap();
     let config = write_config(directory.path(), "[cluster]\nwindw = 3");
