@@ -115,10 +115,7 @@ impl Cluster {
         let is_member = |address: &String| {
             send_request(self.at(address), &ClientRequest::new(0, Body::Members), Self::PROBE_TIMEOUT).is_ok()
         };
-        let responded: Vec<bool> = std::thread::scope(|scope| {
-            let threads: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();
-            threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
-        });
+        let responded = iosdb_net::threads::map_concurrently(&listening, is_member);
         let members = listening
             .iter()
             .zip(responded)

@@ -349,13 +349,7 @@ fn unqueried_addresses(members: &[PolledMember]) -> Vec<String> {
 
 /// Queries all endpoints concurrently, each from its own thread.
 fn query_each(endpoints: Vec<String>, cluster: &Cluster) -> Vec<PolledMember> {
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = endpoints
-            .into_iter()
-            .map(|address| scope.spawn(move || PolledMember::send_request(address, cluster)))
-            .collect();
-        threads.into_iter().map(|thread| thread.join().expect("polling a member does not panic")).collect()
-    })
+    iosdb_net::threads::map_concurrently(&endpoints, |address| PolledMember::send_request(address.clone(), cluster))
 }
 
 impl PolledMember {

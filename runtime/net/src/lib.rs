@@ -32,6 +32,7 @@ mod pipe;
 mod read_buffer;
 mod slab;
 mod stream;
+pub mod threads;
 mod timer;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 pub mod tls;

@@ -354,7 +354,8 @@ fn open<S: Service + Send>(
         let starting = identity_in(&mut directory).ok().map(|identity| metadata.starting_handshake(&identity));
         let mut callers = HandshakeSession::new(config.node, &config.options, listener, starting)
             .map_err(system_error("listen for peers"))?;
-        let node = callers.respond_during(|| open_node(config, service, seed, clock.now(), &mut directory))?;
+        let node = callers.respond_during(|| open_node(config, service, seed, clock.now(), &mut directory));
+        let node = node.map_err(system_error("start a thread"))??;
         let listener = callers.into_listener().map_err(system_error("listen for peers"))?;
         Ok::<_, ServerError>((node, listener, peer_address, etcd))
     });

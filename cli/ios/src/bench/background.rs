@@ -75,8 +75,9 @@ impl BackgroundClient {
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, ready_receiver) = channel();
         let worker_stop = stop.clone();
-        #[expect(clippy::disallowed_methods, reason = "the background load must not wait for the load generator")]
-        let thread = thread::spawn(move || Worker::new(background, driver).run(&ready, &worker_stop));
+        let thread = thread::Builder::new()
+            .spawn(move || Worker::new(background, driver).run(&ready, &worker_stop))
+            .map_err(|error| CommandError::system("start a thread", error))?;
         let client = Self { thread, stop };
         match ready_receiver.recv() {
             Ok(()) => Ok(client),

@@ -33,11 +33,8 @@ fn resolve(address: &str) -> io::Result<IpAddr> {
 pub fn local_members(file: &ClusterFile) -> Vec<NodeId> {
     // Only an address of this machine can be bound.
     let is_local = |peer: &str| resolve(peer).is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok());
-    std::thread::scope(|scope| {
-        let lookups: Vec<_> =
-            file.members.iter().map(|member| (member.id, scope.spawn(|| is_local(&member.peer)))).collect();
-        lookups.into_iter().filter_map(|(id, lookup)| lookup.join().ok()?.then_some(id)).collect()
-    })
+    let ids = iosdb_net::threads::map_concurrently(&file.members, |member| is_local(&member.peer).then_some(member.id));
+    ids.into_iter().flatten().collect()
 }
 
 /// Warns if the data directory of member `id` has been formatted on a machine that has the address of another member.

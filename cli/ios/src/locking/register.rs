@@ -46,13 +46,15 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
             let (_stop_on_drop, stop) = channel();
             let registration = &mut registration;
             let error_sender = sender.clone();
-            scope.spawn(move || {
+            let renew = move || {
                 if let Err(error) = registration.keep_alive(store, &stop) {
                     // The lease belonged to the replaced cluster, so there is nothing to revoke.
                     registration.lease = None;
                     drop(error_sender.send(LockEvent::ClusterReplaced(error)));
                 }
-            });
+            };
+            let started = thread::Builder::new().spawn_scoped(scope, renew);
+            started.map_err(|error| CommandError::system("start a thread", error))?;
             supervise(&launcher, sender, &events)
         })
     });

@@ -75,6 +75,24 @@ fn an_unknown_key_is_reported_with_its_line_and_a_suggestion() {
 }
 
 #[test]
+fn commands_do_not_panic_if_no_thread_can_be_started() {
+    let mut cluster = Cluster::start(1, "");
+    cluster.ios(&["put", "key", "value"]);
+    let run_without_threads = |mut command: Command| {
+        // No stack of this size can be allocated.
+        let output = command.env("RUST_MIN_STACK", (1_u64 << 60).to_string()).output().unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    for arguments in [&["status"][..], &["member", "ls"]] {
+        assert_eq!(run_without_threads(cluster.command(arguments)), (Some(0), String::new()), "{arguments:?}");
+    }
+    let data = cluster.data(0).display().to_string();
+    cluster.kill(0);
+    let (code, error) = run_without_threads(cluster.command(&["recover", "takeover", &data]));
+    assert!(code == Some(1) && error.contains("cannot start a thread"), "{code:?}: {error}");
+}
+
+#[test]
 fn unsafe_quorums_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ios.toml");

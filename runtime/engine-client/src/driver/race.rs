@@ -1,7 +1,10 @@
 //! Queries several addresses with staggered starts, so that an unresponsive one delays the others only briefly.
 
 use iosdb_core::{Nanos, Time, client::ClientOptions};
-use iosdb_net::clock::{Clock, until};
+use iosdb_net::{
+    clock::{Clock, until},
+    threads::spawn_or_run,
+};
 use std::{
     collections::VecDeque,
     sync::{
@@ -58,11 +61,10 @@ impl<T: Send + 'static> Race<T> {
     }
 
     /// Adds an address with its own query function, and starts that query now.
-    #[expect(clippy::disallowed_methods, reason = "a blocking connect cannot be cancelled")]
     pub fn add(&mut self, address: String, query: impl FnOnce(&str) -> T + Send + 'static) {
         let sender = self.sender.clone();
         self.in_flight += 1;
-        std::thread::spawn(move || {
+        spawn_or_run(move || {
             let result = query(&address);
             _ = sender.send((address, result));
         });

@@ -337,7 +337,7 @@ fn find_with_disk(data: &Path) -> Result<MemberDirectory, DirectoryError> {
 /// Retries an action while the system lacks memory or file handles. Such errors do not indicate a disk fault.
 #[expect(clippy::disallowed_methods, reason = "at startup, sleeping delays no other work and no deadline")]
 fn retry_on_shortage<T>(mut action: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    for attempt in 0_u32.. {
+    for attempt in 0_u64.. {
         match action() {
             Err(error) if is_shortage(&error) => {
                 if attempt.is_multiple_of(100) {

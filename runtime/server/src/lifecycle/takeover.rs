@@ -51,7 +51,8 @@ impl<S: Service + Send> Takeover<S> {
             identity_in(&mut directory).ok().map(|identity| directory.metadata().starting_handshake(&identity));
         let taking_over = starting.map(|own| Handshake { state: MemberState::TakingOver, details: None, ..own });
         let mut callers = listen_for_peers(config, sockets, taking_over)?;
-        let survivor = callers.respond_during(|| read_survivor(config, service, &mut directory))?;
+        let survivor = callers.respond_during(|| read_survivor(config, service, &mut directory));
+        let survivor = survivor.map_err(system_error("start a thread"))??;
         callers
             .query(survivor.handshake.clone(), survivor.probes())
             .map_err(system_error("query the other members"))?;
@@ -92,11 +93,12 @@ impl<S: Service + Send> Takeover<S> {
     /// started with `--force-new-cluster`.
     pub fn commit(self, is_forced: bool, add_ancestor: fn(&mut S, ClusterId)) -> Result<(), TakeoverError> {
         let Self { survivor, data, mut directory, mut callers } = self;
-        Ok(callers.respond_during(|| {
+        let replaced = callers.respond_during(|| {
             let (configuration, mut state, metadata) = survivor.into_successor();
             add_ancestor(state.service_mut(), metadata.ancestry.ancestors[0].0);
             replace_disk(&data, &mut directory, &configuration, state, &Metadata { was_forced: is_forced, ..metadata })
-        })?)
+        });
+        Ok(replaced.map_err(system_error("start a thread"))??)
     }
 }
 

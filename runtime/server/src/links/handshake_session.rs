@@ -109,24 +109,24 @@ impl HandshakeSession {
         self.peers.exchange_handshakes_until(&mut self.poll, &mut self.exchange, is_done)
     }
 
-    /// Keeps responding to handshakes while `work` runs.
-    pub(crate) fn respond_during<T: Send>(&mut self, work: impl FnOnce() -> T + Send) -> T {
+    /// Keeps responding to handshakes while `work` runs. Fails if no thread can be started for `work`.
+    pub(crate) fn respond_during<T: Send>(&mut self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         let Self { peers, poll, waker, exchange } = self;
         let is_finished = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let worker = scope.spawn(|| {
+            let worker = std::thread::Builder::new().spawn_scoped(scope, || {
                 let result = work();
                 is_finished.store(true, Ordering::Release);
                 // If this fails, the loop below ends a few milliseconds later.
                 _ = waker.wake();
                 result
-            });
+            })?;
             // A worker that has panicked has not set the flag.
             let is_done = |_: &Peers, _| is_finished.load(Ordering::Acquire) || worker.is_finished();
             if let Err(error) = peers.exchange_handshakes_until(poll, exchange, is_done) {
                 tracing::warn!(%error, "cannot respond to other members");
             }
-            worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            Ok(worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
         })
     }
 
