@@ -6,6 +6,7 @@
 //! change   03  level u8  the next configuration, in postcard
 //! start    04  time of day u64, in nanoseconds since 1970
 //!          06  time of day u64  first revision u64                       needs feature level 2
+//!          07  level u8  time of day u64  first revision u64             needs that level, which is 3 or more
 //! client   02  log time u64  count u32  view u64+u8  base index u64  time of day u64, in ms  (caller? command)*
 //! capacity 05  the header of a client batch without commands  the capacities of the voters, in postcard
 //! caller   04  length u8  the caller of all commands up to the next caller record
@@ -109,6 +110,7 @@ const CHANGE: u8 = 3;
 const START: u8 = 4;
 const CAPACITIES: u8 = 5;
 const START_WITH_NUMBER: u8 = 6;
+const START_WITH_LEVEL: u8 = 7;
 // The first byte of a command, or of a caller record.
 const REGISTER: u8 = 0;
 const REQUEST: u8 = 1;
@@ -175,9 +177,11 @@ impl<P> Command<P> {
 pub struct StartEntry {
     /// The leader's time of day, in nanoseconds since 1970.
     pub unix_ns: u64,
-    /// The number at which revisions and ids start. If it is `None`, the number is derived from `unix_ns` with
-    /// the [long clock](crate::backup::RevisionClock::Long). Version 1.0.0-rc.3 can read only such an entry.
-    pub first: Option<u64>,
+    /// The number at which revisions and ids start. An entry of the first feature level does not store it: its number
+    /// is derived from `unix_ns` with the [long clock](crate::backup::RevisionClock::Long).
+    pub first: u64,
+    /// The feature level to which the entry raises the cluster.
+    pub level: u32,
 }
 
 impl Batch {
@@ -187,8 +191,8 @@ impl Batch {
     }
 
     /// The start entry of a new cluster. An empty state ignores its content, so it only raises the feature level.
-    pub fn start_of_new_cluster() -> Self {
-        Self::start(StartEntry { unix_ns: 0, first: Some(1) })
+    pub fn start_of_new_cluster(level: u32) -> Self {
+        Self::start(StartEntry { unix_ns: 0, first: 1, level })
     }
 
     /// The entry that ends an epoch, and carries the configuration of the next one.
@@ -201,10 +205,14 @@ impl Batch {
 
     /// The entry that starts a restored cluster.
     pub fn start(entry: StartEntry) -> Self {
-        let mut bytes = Vec::from([if entry.first.is_some() { START_WITH_NUMBER } else { START }]);
+        let mut bytes = match entry.level {
+            feature_level::FIRST_FEATURE_LEVEL => Vec::from([START]),
+            feature_level::SHORT_REVISIONS_FEATURE_LEVEL => Vec::from([START_WITH_NUMBER]),
+            level => Vec::from([START_WITH_LEVEL, u8::try_from(level).expect("a level fits in one byte")]),
+        };
         bytes.extend(entry.unix_ns.to_le_bytes());
-        if let Some(first) = entry.first {
-            bytes.extend(first.to_le_bytes());
+        if entry.level > feature_level::FIRST_FEATURE_LEVEL {
+            bytes.extend(entry.first.to_le_bytes());
         }
         Self::from_validated_bytes(bytes.into())
     }
@@ -236,7 +244,7 @@ impl Batch {
     #[inline]
     pub fn feature_level(&self) -> u32 {
         match self.bytes()[0] {
-            CHANGE => u32::from(self.bytes()[1]),
+            CHANGE | START_WITH_LEVEL => u32::from(self.bytes()[1]),
             START_WITH_NUMBER => feature_level::SHORT_REVISIONS_FEATURE_LEVEL,
             _ => feature_level::FIRST_FEATURE_LEVEL,
         }
@@ -297,7 +305,7 @@ impl Batch {
     pub fn timestamp(&self) -> Option<Timestamp> {
         let u64_at = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
         match self.bytes()[0] {
-            NOOP | CHANGE | START | START_WITH_NUMBER => None,
+            NOOP | CHANGE | START | START_WITH_NUMBER | START_WITH_LEVEL => None,
             _ => {
                 let wall_clock_time = UnixTime(u64_at(WALL_CLOCK_TIME_OFFSET) & !CLOCK_STEPPED_BIT);
                 let has_clock_stepped = u64_at(WALL_CLOCK_TIME_OFFSET) & CLOCK_STEPPED_BIT != 0;
@@ -512,7 +520,7 @@ fn digest_of(bytes: &[u8]) -> Digest {
 fn is_valid_batch(bytes: &[u8]) -> bool {
     match bytes.first() {
         Some(&NOOP) => bytes.len() == 1,
-        Some(&(START | START_WITH_NUMBER)) => read_start(bytes).is_some(),
+        Some(&(START | START_WITH_NUMBER | START_WITH_LEVEL)) => read_start(bytes).is_some(),
         Some(&CHANGE) => read_change(bytes).is_some(),
         Some(&CAPACITIES) => bytes.get(HEADER_LEN..).and_then(Capacities::decode).is_some(),
         Some(&CLIENT) => {
@@ -526,15 +534,21 @@ fn is_valid_batch(bytes: &[u8]) -> bool {
 
 /// The content of a start entry, if `bytes` are exactly one valid start entry.
 fn read_start(bytes: &[u8]) -> Option<StartEntry> {
-    let first = match bytes {
-        [START, fields @ ..] if fields.len() == 8 => None,
-        [START_WITH_NUMBER, fields @ ..] if fields.len() == 16 => {
-            // No clock gives a number this large. The bound keeps the counters that start there far from overflow.
-            Some(read_u64(fields, 8).filter(|first| *first < 1 << 53)?)
+    let named_levels = feature_level::NAMED_START_FEATURE_LEVEL..=feature_level::NEWEST_FEATURE_LEVEL;
+    let (level, fields) = match bytes {
+        [START, fields @ ..] if fields.len() == 8 => {
+            let level = feature_level::FIRST_FEATURE_LEVEL;
+            return Some(StartEntry { unix_ns: read_u64(fields, 0)?, first: 0, level });
+        }
+        [START_WITH_NUMBER, fields @ ..] => (feature_level::SHORT_REVISIONS_FEATURE_LEVEL, fields),
+        [START_WITH_LEVEL, level, fields @ ..] if named_levels.contains(&u32::from(*level)) => {
+            (u32::from(*level), fields)
         }
         _ => return None,
     };
-    Some(StartEntry { unix_ns: read_u64(bytes, 1)?, first })
+    // No clock gives a number this large. The bound keeps the counters that start there far from overflow.
+    let first = read_u64(fields, 8).filter(|first| *first < 1 << 53)?;
+    (fields.len() == 16).then_some(StartEntry { unix_ns: read_u64(fields, 0)?, first, level })
 }
 
 /// The content of a change, if `bytes` are exactly one valid change.

@@ -64,7 +64,7 @@ impl Display for NodeEvent {
             NodeEvent::Committed { index, digest, learned: source } => {
                 write!(f, "Committed {index} {digest} how={source}")
             }
-            NodeEvent::Applied { index, digest, log_time, state_hash } => {
+            NodeEvent::Applied { index, digest, log_time, state_hash, .. } => {
                 write!(f, "Applied {index} {digest} log_time={log_time} state={state_hash:016x}")
             }
             NodeEvent::Executed { index, position, session, sequence } => {

@@ -22,8 +22,12 @@ use std::{
     process::Command,
 };
 
+/// The highest level that has been released. The formats of the next one may still change.
+const RELEASED_FEATURE_LEVEL: u32 = 2;
+const _: () = assert!(NEWEST_FEATURE_LEVEL <= RELEASED_FEATURE_LEVEL + 1, "record the level that was released");
+
 fn feature_level_directories() -> impl Iterator<Item = PathBuf> {
-    (FIRST_FEATURE_LEVEL..=NEWEST_FEATURE_LEVEL).map(|level| {
+    (FIRST_FEATURE_LEVEL..=RELEASED_FEATURE_LEVEL).map(|level| {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
         assert!(dir.exists(), "level {level} is not recorded; run: cli/ios/tests/frozen/record target/debug/ios");
         dir

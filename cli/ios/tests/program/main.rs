@@ -40,6 +40,7 @@ mod events;
 mod frozen;
 mod history;
 mod http;
+mod identifiers;
 mod incident;
 mod inspect;
 mod interactive;

@@ -6,8 +6,12 @@
 //! proposes it only if every member known to the leader supports that level. Until then each member can be downgraded.
 //!
 //! A new or [restored](crate::node::backup) cluster has no earlier version to return to. So its first leader raises the
-//! level with a [start entry](crate::backup::StartEntry), if every member known to the leader supports that level. This
-//! entry begins no epoch, because it changes neither the members nor the quorums.
+//! level with a [start entry](crate::backup::StartEntry), to the highest one that every member known to the leader
+//! supports. This entry begins no epoch, because it changes neither the members nor the quorums.
+//!
+//! A level may also change how entries are executed. The new rules apply from the entry that raises the level, so they
+//! depend on the log alone: all members switch at the same index, whoever leads and whenever they crash, and a replay
+//! executes earlier entries by the earlier rules. A snapshot records its level.
 //!
 //! # Why an older binary does no harm
 //! - *On the wire*, an older binary ignores an entry of a higher level, or cannot read it and closes the link. So the
@@ -28,8 +32,12 @@ pub const LARGE_CAPACITY_FEATURE_LEVEL: u32 = 2;
 /// The feature level of the binaries that can read a [digest](crate::message::StateDigest). Digests are not logged, so
 /// two such binaries exchange them whatever the level of their cluster is.
 pub const DIGESTS_FEATURE_LEVEL: u32 = 2;
+/// The feature level that adds the [start entry](crate::backup::StartEntry) that names its level.
+pub const NAMED_START_FEATURE_LEVEL: u32 = 3;
+/// The feature level from which a service gets [seeds for its ids](crate::service::Watchable::seed_ids).
+pub const ID_SEEDS_FEATURE_LEVEL: u32 = 3;
 /// The highest feature level that this binary supports.
-pub const NEWEST_FEATURE_LEVEL: u32 = 2;
+pub const NEWEST_FEATURE_LEVEL: u32 = 3;
 /// A feature level that adds nothing. The simulator gives a node this level in its [`Options`](crate::Options) to
 /// imitate the next release. A real cluster must not use it, because that release will give the number a meaning.
 pub const SYNTHETIC_FEATURE_LEVEL: u32 = NEWEST_FEATURE_LEVEL + 1;

@@ -86,6 +86,8 @@ pub enum NodeEvent {
         log_time: Time,
         /// Hash of the state after the batch.
         state_hash: u64,
+        /// The cluster's feature level after the batch.
+        level: u32,
     },
     /// A client's request was executed for the first time.
     Executed {

@@ -3,7 +3,7 @@
 //! To restore a backup, every initial member of the new cluster formats its data directory with that state. Then the
 //! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start entry*,
 //! which carries the leader's wall-clock time. A [`RevisionClock`] turns that time into the number at which new
-//! revisions, lease ids and session ids begin.
+//! revisions and session ids begin.
 //!
 //! # Why it is safe
 //! - *One backup.* A restored member rejects every peer that was not restored from the same backup: see
@@ -18,10 +18,11 @@
 //! - *No revision or id is issued twice.* A restored cluster starts counting at a reading of the clock, and on
 //!   average issues fewer than one number per tick. So a later restore starts above all numbers issued so far. This
 //!   relies on the clock of the first leader.
-//! - *Members of two versions agree.* A [`StartEntry`] has two forms, and each has a fixed meaning. Competing leaders
-//!   may propose different forms, and again only the first in the log takes effect. The newer form has a
-//!   [feature level](crate::configuration::feature_level), so a binary that cannot read it never gets past it, and
-//!   never opens a directory that holds it. A leader that knows of such a binary proposes the older form.
+//! - *Members of two versions agree.* A [`StartEntry`] has one form for each
+//!   [feature level](crate::configuration::feature_level), and each form has a fixed meaning. Competing leaders may
+//!   propose different forms, and again only the first in the log takes effect. A binary that cannot read a form never
+//!   gets past it, and never opens a directory that holds it. A leader that knows of such a binary proposes an older
+//!   form.
 //! - *No old client state remains.* Old sessions are closed, and old leases have new ids. Watches and reads of old
 //!   revisions are rejected as compacted, because the changes after the backup are unknown.
 

@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn a_corrupted_batch_is_neither_executed_nor_kept_nor_sent() {
         let follower = NodeId(1);
-        let corrupted = Batch::start(crate::backup::StartEntry { unix_ns: 1, first: None }).with_flipped_bit();
+        let corrupted = Batch::start(crate::backup::StartEntry { unix_ns: 1, first: 0, level: 1 }).with_flipped_bit();
         for is_committed in [false, true] {
             let mut cluster = RamCluster::new(3, ());
             let node = cluster.member(follower).node.as_mut().unwrap();

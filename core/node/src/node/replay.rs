@@ -196,6 +196,7 @@ pub(super) fn execute_batch<S: Service>(
     let digest = batch.digest();
     let log_time = machine.log_time();
     let state_hash = machine.state_hash();
-    Output::emit_event(out, NodeEvent::Applied { index, digest, log_time, state_hash });
+    let level = history.feature_level();
+    Output::emit_event(out, NodeEvent::Applied { index, digest, log_time, state_hash, level });
     state_hash
 }

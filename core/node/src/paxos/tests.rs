@@ -44,7 +44,7 @@ pub(crate) fn view(round: u64, node: u8) -> View {
 }
 
 fn batch(number: u64) -> Batch {
-    Batch::start(crate::backup::StartEntry { unix_ns: number, first: None })
+    Batch::start(crate::backup::StartEntry { unix_ns: number, first: 0, level: 1 })
 }
 
 fn configuration() -> Configuration {

@@ -75,6 +75,12 @@ pub trait Watchable {
         from.revision.max(self.revision().next()).into()
     }
 
+    /// Called before each batch, with a seed for ids that no other cluster may issue too. The seed is the digest of the
+    /// batch, which covers log time in nanoseconds and the time of day. So all replicas get the same seed, and no other
+    /// cluster does, even if it has started from the same state and has a wrong clock. `None` below
+    /// [`ID_SEEDS_FEATURE_LEVEL`](crate::configuration::feature_level::ID_SEEDS_FEATURE_LEVEL).
+    fn seed_ids(&mut self, _seed: Option<u64>) {}
+
     /// Prepares the state of a backup for a new cluster. Returns the highest revision or id in that state.
     fn prepare_restore(&mut self, _leases: RestoredLeases) -> u64 {
         self.revision().0

@@ -4,6 +4,7 @@
 use super::{hash_words, snapshot::SNAPSHOT_COUNTER_MAX};
 use crate::{
     batch::StartEntry,
+    configuration::feature_level::FIRST_FEATURE_LEVEL,
     ids::{Index, Revision},
 };
 use core::ops::Range;
@@ -105,17 +106,16 @@ pub(crate) fn floor_for_revision(floor: Revision, revision: Revision) -> Revisio
 }
 
 impl StartEntry {
-    /// The entry for a backup whose highest revision or id is `highest`. `is_number_supported` says whether all members
-    /// can read an entry that has a number.
-    pub fn new(highest: u64, unix_ns: u64, is_number_supported: bool) -> Self {
-        Self { unix_ns, first: is_number_supported.then(|| first_restored_number(highest, unix_ns)) }
+    /// The entry for a backup whose highest revision or id is `highest`. All members must support `level`.
+    pub fn new(highest: u64, unix_ns: u64, level: u32) -> Self {
+        Self { unix_ns, first: first_restored_number(highest, unix_ns), level }
     }
 
     /// The number at which revisions and ids start. It is above `highest`, whatever the entry holds.
     pub fn first_number(self, highest: u64) -> u64 {
-        match self.first {
-            Some(first) => first.max(highest + 1),
-            None => RevisionClock::Long.first_number(highest, self.unix_ns),
+        match self.level {
+            FIRST_FEATURE_LEVEL => RevisionClock::Long.first_number(highest, self.unix_ns),
+            _ => self.first.max(highest + 1),
         }
     }
 }

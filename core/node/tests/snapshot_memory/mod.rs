@@ -132,6 +132,15 @@ fn a_new_cluster_starts_with_the_larger_capacity_and_locks_the_old_version_out()
 }
 
 #[test]
+fn a_new_cluster_starts_at_the_level_of_its_oldest_binary() {
+    let level = NEWEST_FEATURE_LEVEL - 1;
+    let cluster = &mut started(Options { level, ..options() });
+    assert!(cluster.nodes().all(|node| node.membership().level == level));
+    cluster.stop(N2);
+    assert_eq!(cluster.start(N2), Ok(()));
+}
+
+#[test]
 fn a_new_cluster_with_one_old_member_stays_at_the_first_level() {
     let cluster = &mut formatted(old_options());
     cluster.start(N2).unwrap();

@@ -377,7 +377,7 @@ impl Store {
         let before = self.footprint();
         self.check_ceiling(before, Footprint { reserved: before.reserved + LEASE_BYTES, ..before })?;
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
-        let lease = if lease == LeaseId::NONE { self.new_lease(execution.context) } else { lease };
+        let lease = if lease == LeaseId::NONE { self.new_lease_id(execution.context) } else { lease };
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
         self.users.record_owner(lease, execution.context.caller);
         self.timestamps.set_grant(lease, Some(self.timestamps.current()));
@@ -387,18 +387,6 @@ impl Store {
         self.activity.record_grant(ttl);
         writer.write_granted(lease, ttl);
         Ok(())
-    }
-
-    /// A new lease id, derived from the log position of the grant. A restored cluster takes ids from a counter instead.
-    /// Ids that clients have chosen explicitly are skipped.
-    fn new_lease(&mut self, context: &ApplyContext) -> LeaseId {
-        if self.leases.id_counter > 0 {
-            return self.leases.next_from_counter();
-        }
-        let first = context.index.0 << 16 | u64::from(context.position & 0xffff);
-        // If a batch has more than 65536 grants, their ids run into the range of the next index.
-        let used = self.leases.all_ids_from(LeaseId(first)).zip(first..).take_while(|(lease, id)| lease.0 == *id);
-        LeaseId(first + used.inspect(|_| self.meter.charge(work::SKIP)).count() as u64)
     }
 
     /// Revokes expired leases.

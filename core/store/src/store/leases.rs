@@ -64,8 +64,7 @@ pub(super) struct Leases {
     by_expiry: BTreeSet<(Time, LeaseId)>,
     keys: BTreeSet<(LeaseId, Key)>,
     fingerprint: u64,
-    /// The next lease id in a restored cluster. In a cluster that was never restored it is 0, and ids are derived from
-    /// log positions.
+    /// The next [consecutive id](super::lease_ids) in a restored cluster. It is 0 in a cluster that was never restored.
     pub id_counter: u64,
     capture: Option<Capture<LeaseId, Expiry>>,
     check: SumCheck<LeaseId>,

@@ -16,6 +16,7 @@ mod events;
 mod execute;
 mod history;
 mod key;
+mod lease_ids;
 mod leases;
 mod lifetimes;
 mod locks;
@@ -139,6 +140,7 @@ pub struct Store {
     entries: Entries,
     history: History,
     leases: Leases,
+    id_seed: lease_ids::IdSeed,
     activity: LocalActivity,
     hash_sum: u64,
     bytes: u64,
@@ -222,6 +224,7 @@ impl Store {
             entries: Entries::default(),
             history: History::default(),
             leases: Leases::default(),
+            id_seed: lease_ids::IdSeed::default(),
             activity: LocalActivity::default(),
             hash_sum: 0,
             bytes: 0,
@@ -439,6 +442,10 @@ impl Watchable for Store {
     fn events(&mut self, watch: &[u8], from: EventCursor, bytes_max: usize, events: &mut Vec<u8>) -> EventCursor {
         let watch = Watch::from_bytes(watch).expect("`watched_keys` has validated the watch");
         self.collect_events(&watch, from, bytes_max, events)
+    }
+
+    fn seed_ids(&mut self, seed: Option<u64>) {
+        self.id_seed = lease_ids::IdSeed(seed);
     }
 
     fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {

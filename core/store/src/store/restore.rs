@@ -44,11 +44,15 @@ impl Store {
         self.history = History::new(self.history.end(), self.revision);
         self.leases.id_counter = first;
         let old_ids: Vec<LeaseId> = self.leases().collect();
-        // All new ids are allocated before any old lease is removed, so no new id equals an old one.
-        let new_ids: Vec<LeaseId> = old_ids.iter().map(|_| self.leases.next_from_counter()).collect();
-        for (old, lease) in old_ids.into_iter().zip(new_ids) {
+        // All new leases are granted before any old one is removed, so no new id equals an old one.
+        let mut new_ids = Vec::with_capacity(old_ids.len());
+        for (&old, number) in old_ids.iter().zip(0..) {
             let Expiry { ttl, .. } = self.leases.expiry(old, self.log_time).expect("the lease has not expired");
+            let lease = self.restored_lease_id(number);
             self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
+            new_ids.push(lease);
+        }
+        for (old, lease) in old_ids.into_iter().zip(new_ids) {
             let owner = self.users.set_owner(old, None);
             self.users.set_owner(lease, owner);
             let grant = self.timestamps.set_grant(old, None);

@@ -70,6 +70,8 @@ coverage_points! {
     TokenExpired = "token_expired",
     /// In a run with quiet periods, a lease expires that a gateway has granted for a `Lock` call without a lease.
     DefaultLeaseExpired = "default_lease_expired",
+    /// A cluster at feature level 3 or later has a lease with an id that it has chosen.
+    PseudorandomLeaseId = "pseudorandom_lease_id",
     /// In a run with quiet periods, a member frees the snapshot that it has kept in memory for a backup.
     IdleSnapshotFreed = "idle_snapshot_freed",
     /// A leader hands over to a member with a better role that has led before in this epoch.

@@ -755,7 +755,7 @@ pub(super) mod tests {
         "upgrades=on",
         "wall_clocks=off",
         "capacities=off",
-        "level=3",
+        "level=4",
         "users=on",
         "shared_keys=on",
         "spares=",

@@ -144,7 +144,7 @@ mod tests {
     fn a_session_must_last_for_its_ttl_after_the_commit_of_its_request() {
         let session = SessionId { index: Index(1), position: 0 };
         let digest = Batch::noop().digest();
-        let applied = |index| NodeEvent::Applied { index, digest, log_time: Time::ZERO, state_hash: 0 };
+        let applied = |index| NodeEvent::Applied { index, digest, log_time: Time::ZERO, state_hash: 0, level: 1 };
         for (millis, expected) in [(4900, Some(Oracle::Lease)), (5000, None)] {
             let mut fixture = Fixture::new("cluster session_ttl=2s");
             let mut oracle = LeaseDuration::default();

@@ -14,6 +14,7 @@
 
 use super::{Event, Kind, Verdict, permissions::SessionOwners, view::is_gateway};
 use crate::{
+    coverage::sometimes,
     describe::{format_for_violation, request_text},
     oracle::{Oracle, Violation},
     scenario::Scenario,
@@ -282,11 +283,12 @@ impl ModelCheck {
                 }
                 Output::Event(NodeEvent::TimeOfDayBatch { ref batch }) => timed_batch = Some(batch),
                 Output::Event(NodeEvent::CapacitiesBatch { ref batch }) => capacities = batch.as_capacities(),
-                Output::Event(NodeEvent::Applied { index, digest, log_time, .. }) => {
+                Output::Event(NodeEvent::Applied { index, digest, log_time, level, .. }) => {
                     if let Some(capacities) = capacities.take().filter(|_| index > self.last_index()) {
                         self.execute_capacities(event, index, capacities.0)?;
                     }
                     if index > self.last_index() {
+                        self.model.begin_ids(level, digest);
                         self.execute_batch(event, id, index, (digest, log_time, timed_batch), &requests)?;
                     }
                     requests.clear();
@@ -390,6 +392,7 @@ impl ModelCheck {
             let reply = model.write_as(caller.borrowed(), index, *position, &write.request);
             event.tally().coverage.record_operations(List::new(&write.request));
             write.result = Some((model.state().revision, reply));
+            sometimes!(event.tally(), PseudorandomLeaseId, model.has_pseudorandom_lease_id());
             executions.push(Execution {
                 key: *key,
                 request: write.request.clone(),

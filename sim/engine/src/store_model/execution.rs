@@ -29,7 +29,7 @@ pub(super) struct Execution<'a> {
     pub state: State,
     pub changes: Vec<Change>,
     /// The first id to try for a lease that the request grants without naming an id. It is derived from the request's
-    /// position in the log, so it is `None` for a read.
+    /// log entry, so it is `None` for a read.
     pub first_lease_id: Option<u64>,
     pub index: Index,
     /// The owner of the leases that the request grants.

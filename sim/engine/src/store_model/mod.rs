@@ -24,7 +24,7 @@ pub use users::Users;
 
 use execution::Execution;
 use iosdb_core::{
-    CallerRef, Capacity, Index, LeaseId, Nanos, NodeId, Revision, Time, UnixTime,
+    CallerRef, Capacity, Digest, Index, LeaseId, Nanos, NodeId, Revision, Time, UnixTime,
     message::Alarm,
     service::{Costs, Permissions, Timed, Watchable},
 };
@@ -93,12 +93,15 @@ pub struct State {
     last_backup: UnixTime,
     entries: Entries,
     leases: BTreeMap<LeaseId, Lease>,
-    /// The next lease id of a restored cluster. Other clusters derive ids from positions in the log.
+    /// The next lease id of a restored cluster below feature level 3.
     next_lease_id: Option<u64>,
     pub alarms: BTreeSet<Alarm>,
     pub users: Rc<Users>,
     capacities: Rc<BTreeMap<NodeId, Capacity>>,
 }
+
+/// The lease ids that a cluster chooses from feature level 3 on.
+const PSEUDORANDOM_LEASE_IDS: std::ops::Range<u64> = 1 << 62..3 << 61;
 
 #[derive(Clone, Debug)]
 pub struct StoreModel {
@@ -120,6 +123,8 @@ pub struct StoreModel {
     history: VecDeque<(Revision, u64)>,
     history_bytes: u64,
     history_bytes_max: u64,
+    /// The digest of the current batch, if lease ids are derived from it.
+    id_seed: Option<Digest>,
 }
 
 impl Entry {
@@ -251,6 +256,7 @@ impl StoreModel {
             history: VecDeque::new(),
             history_bytes: 0,
             history_bytes_max: u64::MAX,
+            id_seed: None,
         }
     }
 
@@ -302,6 +308,23 @@ impl StoreModel {
         }
     }
 
+    /// Announces the batch that is executed next. From feature level 3 on, lease ids are derived from its digest.
+    pub fn begin_ids(&mut self, level: u32, digest: Digest) {
+        self.id_seed = (level >= 3).then_some(digest);
+        if self.id_seed.is_some() {
+            self.state.next_lease_id = None;
+        }
+    }
+
+    fn pseudorandom_lease_id(&self, position: u32) -> Option<u64> {
+        Some(PSEUDORANDOM_LEASE_IDS.start + iosdb_core::service::hash_words([self.id_seed?.0, position.into()]) / 8)
+    }
+
+    pub fn has_pseudorandom_lease_id(&self) -> bool {
+        let ids = LeaseId(PSEUDORANDOM_LEASE_IDS.start)..LeaseId(PSEUDORANDOM_LEASE_IDS.end);
+        self.id_seed.is_some() && self.state.leases.range(ids).next().is_some()
+    }
+
     /// Executes the request at this position of the batch at `index`, and returns the reply.
     pub fn write(&mut self, index: Index, position: u32, request: &[u8]) -> Vec<u8> {
         self.write_as(CallerRef::default(), index, position, request)
@@ -310,7 +333,8 @@ impl StoreModel {
     /// Like [`StoreModel::write`], for a caller whose permissions have already been checked.
     pub fn write_as(&mut self, caller: CallerRef<'_>, index: Index, position: u32, request: &[u8]) -> Vec<u8> {
         let mut execution = Execution::new(self, &self.state);
-        execution.first_lease_id = Some(index.0 << 16 | u64::from(position));
+        let from_position = index.0 << 16 | u64::from(position);
+        execution.first_lease_id = Some(self.pseudorandom_lease_id(position).unwrap_or(from_position));
         execution.index = index;
         execution.user = self.state.user_id(caller);
         execution.leases_max = self.state.limits_of(caller).leases.map(|limit| limit.get().into());

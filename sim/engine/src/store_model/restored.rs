@@ -34,11 +34,11 @@ impl StoreModel {
         }
     }
 
-    /// Starts a restored cluster. Revisions and lease ids continue at `first`. Every lease gets a new id, and its time
-    /// starts again.
+    /// Starts a restored cluster. Revisions continue at `first`. Every lease gets a new id, and its time starts again.
     pub fn start_restored(&mut self, first: u64) {
+        let first_id = self.pseudorandom_lease_id(0).unwrap_or(first);
         let state = &mut self.state;
-        let new_ids: BTreeMap<_, _> = state.leases.keys().copied().zip((first..).map(LeaseId)).collect();
+        let new_ids: BTreeMap<_, _> = state.leases.keys().copied().zip((first_id..).map(LeaseId)).collect();
         let renumber = |entry: &mut Rc<Entry>| {
             let lease = &mut Rc::make_mut(entry).metadata.lease;
             *lease = new_ids.get(lease).copied().unwrap_or(*lease);
@@ -49,7 +49,7 @@ impl StoreModel {
         state.leases = state.leases.iter().map(|(id, lease)| (new_ids[id], restart(lease))).collect();
         state.revision = Revision(first);
         state.oldest = Revision(first);
-        state.next_lease_id = Some(first + new_ids.len() as u64);
+        state.next_lease_id = self.id_seed.is_none().then_some(first + new_ids.len() as u64);
         // Undoing the first revision compares it with the revision before, so that one needs a copy too.
         self.entries_by_revision.insert(Revision(first - 1), state.entries.clone());
         self.history.clear();

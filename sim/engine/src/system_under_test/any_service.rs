@@ -179,6 +179,10 @@ impl Watchable for AnyService {
         delegate!(self, service => service.events(watch, from, capacity, events))
     }
 
+    fn seed_ids(&mut self, seed: Option<u64>) {
+        delegate!(self, service => service.seed_ids(seed));
+    }
+
     fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
         delegate!(self, service => service.prepare_restore(leases))
     }

@@ -16,7 +16,7 @@ fn view(round: u64) -> View {
 
 /// The batch that was proposed in `view(round)`. Each round has a different batch.
 fn batch(round: u64) -> Batch {
-    Batch::start(crate::backup::StartEntry { unix_ns: round, first: None })
+    Batch::start(crate::backup::StartEntry { unix_ns: round, first: 0, level: 1 })
 }
 
 fn empty_reply() -> PromiseReply {

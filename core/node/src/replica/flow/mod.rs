@@ -18,7 +18,7 @@ use super::{
 use crate::{
     batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, StartEntry, Timestamp},
     caller::Caller,
-    configuration::feature_level::{LARGE_CAPACITY_FEATURE_LEVEL, SHORT_REVISIONS_FEATURE_LEVEL},
+    configuration::feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL},
     ids::{ConnectionId, Epoch, Index, Sequence, SessionId},
     interface::NodeEvent,
     message::Rejection,
@@ -266,24 +266,28 @@ impl Replica {
     /// Schedules the batch that starts a restored cluster. The window opens only after that batch is applied.
     /// `highest` is the highest revision or id in the backup, and `unix_ns` is the time of day.
     pub fn schedule_start_batch(&mut self, highest: u64, unix_ns: u64) {
-        let members = self.member.paxos.configuration().quorums().members();
-        let older_member = self.member.member_below_feature_level(members, SHORT_REVISIONS_FEATURE_LEVEL);
-        let entry = StartEntry::new(highest, unix_ns, older_member.is_none());
+        let entry = StartEntry::new(highest, unix_ns, self.common_feature_level());
         if let Some(leader) = self.member.paxos.leader_mut() {
             leader.start_batch = Some(Batch::start(entry));
         }
     }
 
-    /// Schedules a start entry that raises the feature level of a new cluster, unless a member is known to have an
-    /// older version. Returns whether the window has to wait for that entry.
+    /// Schedules a start entry that raises the feature level of a new cluster, as far as its members are known to
+    /// support that. Returns whether the window has to wait for that entry.
     pub fn schedule_first_level_raise(&mut self) -> bool {
-        let members = self.member.paxos.configuration().quorums().members();
-        let is_due = self.member.log().history().feature_level() < LARGE_CAPACITY_FEATURE_LEVEL
-            && self.member.member_below_feature_level(members, LARGE_CAPACITY_FEATURE_LEVEL).is_none();
+        let level = self.common_feature_level();
+        let is_due = self.member.log().history().feature_level() == FIRST_FEATURE_LEVEL && level > FIRST_FEATURE_LEVEL;
         if is_due && let Some(leader) = self.member.paxos.leader_mut() {
-            leader.start_batch = Some(Batch::start_of_new_cluster());
+            leader.start_batch = Some(Batch::start_of_new_cluster(level));
         }
         is_due
+    }
+
+    /// The highest feature level that no member is known to lack.
+    fn common_feature_level(&self) -> u32 {
+        let members = self.member.paxos.configuration().quorums().members();
+        let is_supported = |level: &u32| self.member.member_below_feature_level(members, *level).is_none();
+        (FIRST_FEATURE_LEVEL..=NEWEST_FEATURE_LEVEL).rfind(is_supported).unwrap_or(FIRST_FEATURE_LEVEL)
     }
 
     /// Whether the recovered range is committed. In a restored cluster, the start batch must be committed too.

@@ -62,6 +62,7 @@ use crate::{
     configuration::{
         Configuration,
         capacity::{Capacities, Capacity},
+        feature_level::{FIRST_FEATURE_LEVEL, ID_SEEDS_FEATURE_LEVEL},
     },
     history::ConfigurationHistory,
     ids::{Index, Revision, Sequence, SessionId},
@@ -142,6 +143,8 @@ pub struct Machine<S> {
     log_time: Time,
     timestamp_filter: TimestampFilter,
     origin: Origin,
+    /// The cluster's feature level after the applied batches.
+    feature_level: u32,
     capacities: Capacities,
     /// The lowest of `capacities`.
     capacity: Capacity,
@@ -216,6 +219,7 @@ impl<S: Service> Machine<S> {
             log_time: Time::ZERO,
             timestamp_filter: TimestampFilter::ZERO,
             origin: Origin::Empty,
+            feature_level: FIRST_FEATURE_LEVEL,
             capacities: Capacities::default(),
             capacity: Capacity::UNLIMITED,
             capacities_hash: 0,
@@ -255,11 +259,18 @@ impl<S: Service> Machine<S> {
         self.service.configure(configuration);
     }
 
+    /// Adopts the settings and the feature level of a snapshot, whose configurations are in `history`.
+    pub(crate) fn configure_from(&mut self, history: &ConfigurationHistory) {
+        self.feature_level = history.feature_level();
+        self.configure(&history.epoch_after(self.applied).configuration);
+    }
+
     /// Adds the batch that was applied last to `history`. If a new epoch begins after that batch, applies the epoch's
     /// settings.
     #[inline]
     pub(crate) fn update_configuration(&mut self, history: &mut ConfigurationHistory, batch: &Batch) {
         history.observe(self.applied, batch);
+        self.feature_level = history.feature_level();
         if let Some(configuration) = history.new_configuration_after(self.applied) {
             self.configure(configuration);
         }
@@ -274,6 +285,9 @@ impl<S: Service> Machine<S> {
             self.applied
         );
         self.applied = index;
+        // A start entry is itself executed at the level that it raises the cluster to.
+        let has_seed = self.feature_level.max(batch.feature_level()) >= ID_SEEDS_FEATURE_LEVEL;
+        self.service.seed_ids(has_seed.then(|| batch.digest().0));
         if let Origin::Waiting { highest } = self.origin
             && let Some(start) = batch.as_start()
         {

@@ -207,7 +207,7 @@ impl<S: Service> Restorer<S> {
                 };
                 let history = self.history.insert(history.ok_or(SnapshotError)?);
                 self.machine = self.machine.blank(head.index, head.log_time, head.timestamp_filter);
-                self.machine.configure(&history.epoch_after(head.index).configuration);
+                self.machine.configure_from(history);
             }
             consumed_bytes += 4 + length;
         }

@@ -4,8 +4,9 @@ use crate::{BackupFilter, Keys, Operation, Store, request::encode};
 use alloc::{collections::BTreeSet, vec, vec::Vec};
 use core::slice;
 use iosdb_core::{
-    Batch, BatchBuilder, Command, Configuration, ConfigurationHistory, ConfigurationSpec, Index, LeaseId, Nanos, Node,
-    NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Time, Timestamp,
+    Batch, BatchBuilder, Command, Configuration, ConfigurationHistory, ConfigurationSpec, Index, LeaseId,
+    NEWEST_FEATURE_LEVEL, Nanos, Node, NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Time,
+    Timestamp,
     backup::*,
     service::{CommandResult, Machine, Restorer, Snapshotter, Timed, Watchable},
 };
@@ -57,10 +58,10 @@ fn restart_from(state: &Machine<Store>, leases: RestoredLeases, micros: u64) -> 
     machine
 }
 
-/// Applies the start entry that a leader proposes at the Unix time `micros`.
+/// Applies the start entry of feature level 2 that a leader proposes at the Unix time `micros`.
 fn start(machine: &mut Machine<Store>, micros: u64) {
     let highest = if let Origin::Waiting { highest } = machine.origin() { highest } else { 0 };
-    apply(machine, &Batch::start(StartEntry::new(highest, micros * 1000, true)));
+    apply(machine, &Batch::start(StartEntry::new(highest, micros * 1000, 2)));
 }
 
 fn lease_of(machine: &Machine<Store>, key: &[u8]) -> LeaseId {
@@ -173,7 +174,7 @@ fn start_entries_of_the_first_release_keep_their_meaning() {
 
 #[test]
 fn start_entry_with_a_number_has_a_fixed_encoding_and_needs_level_2() {
-    let batch = Batch::start(StartEntry { unix_ns: 1, first: Some(2) });
+    let batch = Batch::start(StartEntry { unix_ns: 1, first: 2, level: 2 });
     assert_eq!(batch.bytes()[..], [6, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!(batch.feature_level(), 2);
     let mut machine = state(LeaseId(7)).prepare_restore(RestoredLeases::Keep);
@@ -193,11 +194,36 @@ fn data_with_long_revisions_keeps_them() {
 }
 
 #[test]
-fn a_start_entry_raises_the_level_only_if_all_members_support_that() {
+fn start_entry_with_a_level_has_a_fixed_encoding() {
+    let entry = StartEntry { unix_ns: 1, first: 2, level: 3 };
+    let bytes = [7, 3, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0];
+    assert_eq!(Batch::start(entry).bytes()[..], bytes);
+    assert_eq!(Batch::decode(bytes.to_vec().into()).unwrap().as_start(), Some(entry));
+    for level in [0, 1, 2, NEWEST_FEATURE_LEVEL as u8 + 1] {
+        assert!(Batch::decode([&[7, level], &bytes[2..]].concat().into()).is_err(), "level {level}");
+    }
+}
+
+#[test]
+fn a_start_entry_has_the_level_that_its_leader_has_chosen() {
     for highest in [4, NOON_MICROS] {
-        let level =
-            |is_supported| Batch::start(StartEntry::new(highest, NOON_MICROS * 1000, is_supported)).feature_level();
-        assert_eq!([false, true].map(level), [1, 2]);
+        let level = |level| Batch::start(StartEntry::new(highest, NOON_MICROS * 1000, level)).feature_level();
+        assert_eq!([1, 2, 3].map(level), [1, 2, 3]);
+    }
+}
+
+#[test]
+fn a_restore_does_not_issue_the_lease_ids_that_the_old_cluster_has_issued_after_the_backup() {
+    // After 75 million entries, the ids of a cluster below level 3 have reached the reading of the clock.
+    let issued_later = LeaseId(NOON_REVISION)..LeaseId(NOON_REVISION + (1 << 32));
+    let mut ids = BTreeSet::new();
+    // All of these times are within one tick of the clock.
+    for unix_ns in NOON_MICROS * 1000 - 9..=NOON_MICROS * 1000 {
+        let mut machine = state(LeaseId(7)).prepare_restore(RestoredLeases::Keep);
+        apply(&mut machine, &Batch::start(StartEntry::new(4, unix_ns, NEWEST_FEATURE_LEVEL)));
+        let lease = lease_of(&machine, b"b");
+        assert!(machine.service().leases().eq([lease]));
+        assert!(!issued_later.contains(&lease) && ids.insert(lease), "{lease} is issued twice");
     }
 }
 

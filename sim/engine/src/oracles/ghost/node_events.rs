@@ -66,7 +66,7 @@ impl Ghost {
             }
             NodeEvent::Chosen { index, digest, .. } => self.check_chosen(node, "counts as chosen", index, digest),
             NodeEvent::Committed { index, digest, .. } => self.check_committed(node, index, digest),
-            NodeEvent::Applied { index, digest, log_time, state_hash } => {
+            NodeEvent::Applied { index, digest, log_time, state_hash, .. } => {
                 self.check_applied(now, node, index, Outcome { digest, log_time, state_hash })
             }
             NodeEvent::Restored { index, state_hash } => {

@@ -228,7 +228,7 @@ fn a_lease_expires_with_its_epoch() {
         },
     );
     let digest = test.ghost.log.chosen(Index(1)).unwrap();
-    test.emit_event(N0, NodeEvent::Applied { index: Index(1), digest, log_time: Time::ZERO, state_hash: 1 });
+    test.emit_event(N0, NodeEvent::Applied { index: Index(1), digest, log_time: Time::ZERO, state_hash: 1, level: 1 });
     test.emit_event(N0, NodeEvent::LeaseRead { index: Index(1) });
     test.assert_ok();
     test.applies(N0, 2, 2, Nanos::millis(2), 2);

@@ -162,7 +162,7 @@ impl Fixture {
         let index = Index(index);
         let digest = digest(number);
         let log_time = Time::ZERO + log_time;
-        self.emit_event(node, NodeEvent::Applied { index, digest, log_time, state_hash });
+        self.emit_event(node, NodeEvent::Applied { index, digest, log_time, state_hash, level: 1 });
     }
 
     /// Reports that `node` has executed one request of `SESSION`, at `position` in the batch at `index`.
