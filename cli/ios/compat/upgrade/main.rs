@@ -1,4 +1,4 @@
-//! A rolling upgrade of a real cluster, from the binary with the frozen formats to the current one, and its rollback.
+//! A rolling upgrade of a real cluster, from the previous release to the current binary, and its rollback.
 //! `cli/ios/compat/upgrade/run` builds the old binary, and passes its path in `OLD_IOS`.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
@@ -89,12 +89,34 @@ fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
             rotate_leadership(&cluster, &clients, old);
         }
     }
+    let earlier_lease = cluster.ios(old, "lease grant 1h");
     assert_eq!(cluster.ios(new, "cluster upgrade"), format!("the cluster has level {NEWEST_FEATURE_LEVEL}\n"));
     rotate_leadership(&cluster, &clients, old);
     // Each member restarts on a data directory that both versions have written to.
     (0..3).for_each(|id| replace_binary(&mut cluster, &clients, id, new));
+    // The new level changes how lease ids are chosen, and keeps the existing ones.
+    assert!(cluster.ios(old, "lease grant 1h").len() > earlier_lease.len());
+    cluster.ios(old, &format!("lease revoke {earlier_lease}"));
     clients.finish(&cluster);
     assert_permissions(&cluster);
+    cluster.stop();
+}
+
+/// The end of the log is then not sealed, so each version has to recover what the other has written.
+#[test]
+fn each_version_recovers_the_log_of_the_other_after_a_crash() {
+    let old: &Path = &old_binary();
+    let new = Path::new(IOS);
+    let mut cluster = start_old_cluster(old);
+    for (binary, count) in [new, old, new, old].into_iter().zip(1..) {
+        assert_eq!(cluster.ios(new, "incr app/count"), format!("{count}\n"));
+        for id in 0..3 {
+            cluster.members.get_mut(id).kill().unwrap();
+            cluster.members.get_mut(id).binary = binary.to_owned();
+        }
+        cluster.start(binary);
+    }
+    assert_eq!(cluster.ios(new, "get app/count"), "4\n");
     cluster.stop();
 }
 
@@ -150,7 +172,7 @@ fn restart_all(cluster: &mut Cluster, binary: &Path) {
 }
 
 #[test]
-fn a_restored_cluster_has_short_revisions_unless_an_old_member_starts_it() {
+fn a_restored_cluster_can_be_rolled_back_in_place_only_if_an_old_member_starts_it() {
     let old: &Path = &old_binary();
     let new = Path::new(IOS);
     let original = start_old_cluster(old);
@@ -161,7 +183,7 @@ fn a_restored_cluster_has_short_revisions_unless_an_old_member_starts_it() {
     for binaries in [[old, old, old], [new, new, old]] {
         let mut cluster = restore(&backup, binaries);
         let first_revision = revision_of_write(&cluster);
-        assert!(first_revision > LONG_REVISION_MIN);
+        assert!(first_revision < LONG_REVISION_MIN);
         for (binary, writes) in [(new, 1), (old, 2)] {
             restart_all(&mut cluster, binary);
             assert_eq!(revision_of_write(&cluster), first_revision + writes);
@@ -170,16 +192,15 @@ fn a_restored_cluster_has_short_revisions_unless_an_old_member_starts_it() {
     }
 
     let mut cluster = restore(&backup, [new; 3]);
-    let short_revision = revision_of_write(&cluster);
-    assert!(short_revision < LONG_REVISION_MIN);
+    let revision = revision_of_write(&cluster);
     // The old binary rejects the directory, and leaves it intact. A backup is the way to roll back.
     assert!(cluster.members.get_mut(0).stop().unwrap().success());
     let (code, text) = cluster.try_ios(old, "serve --id 0 --data n0");
-    assert!(code == 2 && text.contains("level 2"), "{text}");
+    assert!(code == 2 && text.contains(&format!("level {NEWEST_FEATURE_LEVEL}")), "{text}");
     cluster.members.get_mut(0).start(&[], &[]).unwrap();
     cluster.ios(new, "health --wait");
     cluster.ios(new, "backup ios.backup");
     let rolled_back = restore(&cluster.path("ios.backup"), [old; 3]);
-    assert!(revision_of_write(&rolled_back) > short_revision);
+    assert!(revision_of_write(&rolled_back) > revision);
     [rolled_back, cluster, original].into_iter().for_each(Cluster::stop);
 }
