@@ -44,6 +44,9 @@ impl Display for NodeEvent {
                 write!(f, "Opened incarnation={incarnation} promised={promised} unknown={unknown}")?;
                 write_flag(f, "loss", *loss)
             }
+            NodeEvent::LastRoundDamaged(round) => {
+                write!(f, "LastRoundDamaged restored={} dropped={}", round.restored, round.dropped)
+            }
             NodeEvent::Entered { epoch, first } => write!(f, "Entered {epoch} first={first}"),
             NodeEvent::Bootstrapped { cluster } => write!(f, "Bootstrapped {cluster}"),
             NodeEvent::Verified { peer, incarnation } => write!(f, "Verified {peer} incarnation={incarnation}"),

@@ -148,6 +148,7 @@ fn every_key_sets_its_option() {
             segment_bytes: 32 << 20,
             segment_records: 1900,
             seal: Seal::Eager,
+            has_parity: true,
             seal_idle: Nanos::millis(20),
             ..JournalOptions::default()
         },

@@ -29,6 +29,7 @@ macro_rules! kinds {
 
 kinds! {
     Opened "opened",
+    LastRoundDamaged "last_round_damaged",
     Bootstrapped "bootstrapped",
     Verified "verified",
     LinkRejected "refused_link",
@@ -212,6 +213,11 @@ fn log(event: &NodeEvent, is_voter: bool) {
             tracing::info!(%incarnation, %promised, unknown, loss, "opened");
             if *loss || *unknown > 0 {
                 tracing::warn!(unknown, loss, "the disk lost records; only other members can repair them");
+            }
+        }
+        NodeEvent::LastRoundDamaged(round) => {
+            for sentence in round.describe() {
+                tracing::warn!("the last write to the log: {sentence}");
             }
         }
         NodeEvent::Bootstrapped { cluster } if !is_voter => {

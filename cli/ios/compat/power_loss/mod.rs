@@ -117,11 +117,11 @@ fn require(condition: bool, error: &str) -> Result<(), String> {
     if condition { Ok(()) } else { Err(error.to_owned()) }
 }
 
-/// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. A torn copy in the identity file is
-/// tolerated, because the next start rewrites it.
+/// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. A torn copy in the identity file and
+/// a torn last write to the log are tolerated, because the next start deals with them.
 fn open_data_directory(root: &Path) -> Result<Directory, String> {
     let mut problems = iosdb::find_problems(&root.join(DATA_DIRECTORY)).map_err(|error| error.message)?;
-    problems.retain(|problem| !problem.starts_with("identity: copies"));
+    problems.retain(|problem| !problem.starts_with("identity: copies") && !problem.starts_with("last write: "));
     require(problems.is_empty(), &problems.join("; "))?;
     Directory::open(&root.join(DATA_DIRECTORY)).map_err(|error| error.to_string())
 }

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use iosdb_core::{
     Digest, FileId, Index, JournalOptions, ReadDisk,
     journal::{
-        Extent, Fact, Identity, Journal, JournalError, Recovered, UnsealedDisk, contents, corrupted_slots, identity_of,
-        salvage::replay_from_start,
+        Extent, Fact, Identity, Journal, JournalError, LastRound, Recovered, UnsealedDisk, contents, corrupted_slots,
+        identity_of, salvage::replay_from_start,
     },
 };
 use iosdb_server::{Directory, ServerError};
@@ -65,6 +65,7 @@ struct DataDirectory {
     can_rebuild_snapshot: bool,
     identity: Identity,
     recovered: Recovered,
+    last_round: LastRound,
     files: Vec<FileSummary>,
 }
 
@@ -120,6 +121,7 @@ impl DataDirectory {
             can_rebuild_snapshot,
             identity,
             recovered,
+            last_round: journal.last_round(),
             files,
         })
     }
@@ -166,6 +168,7 @@ impl DataDirectory {
                 problems.push(format!("{file}: a copy of a header is corrupted; the running member replaces the file"));
             }
         }
+        problems.extend(self.last_round.describe().iter().map(|sentence| format!("last write: {sentence}")));
         if let Some(index) = divergence {
             problems.push(format!(
                 "log: two different batches are committed at index {index}; keep this directory and report a bug in Ios"

@@ -2,6 +2,13 @@
 //! peers.
 
 use crate::fixture::{Cluster, IOS, clean_environment, eventually};
+use iosdb_client::driver::Driver;
+use iosdb_core::{
+    Nanos,
+    client::{ClientOptions, Outcome},
+    service::Access,
+};
+use iosdb_store::{Operation, encode};
 use rustix::process::Signal;
 use std::{
     fs,
@@ -31,6 +38,47 @@ pub fn find_text_in_files(directory: &Path, text: &[u8]) -> (PathBuf, usize) {
         Some((path, offset))
     });
     found.last().expect("one of the files contains the text")
+}
+
+/// Acknowledges a write of `value`, kills the only member, and passes the bytes of the value in its log to `damage`.
+fn damage_last_write(value: &str, damage: fn(&mut [u8])) -> Cluster {
+    // The long idle time keeps the member from sealing the record, however slow the machine is.
+    let mut cluster = Cluster::start(1, "journal.seal_idle = \"60s\"\n");
+    cluster.ios(&["put", "balance", "old"]);
+    // `ios put` would close its session, which is another write.
+    let mut client = Driver::new(&cluster.client_addresses(), ClientOptions::default().into()).unwrap();
+    let put = encode(&[Operation::put(b"balance", value.as_bytes())]).unwrap();
+    let outcome = client.call(Access::Write, put, Nanos::secs(15)).unwrap();
+    assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+    cluster.kill(0);
+    let (file, offset) = find_text_in_files(&cluster.files_directory(0).join("log"), value.as_bytes());
+    let mut bytes = fs::read(&file).unwrap();
+    damage(&mut bytes[offset..offset + value.len()]);
+    fs::write(&file, bytes).unwrap();
+    cluster
+}
+
+#[test]
+fn a_flipped_bit_in_the_last_write_before_a_crash_loses_nothing() {
+    let value = "acknowledged-".repeat(400);
+    let mut cluster = damage_last_write(&value, |bytes| bytes[20] ^= 1);
+    let (code, report) = ios(&["fsck"], &cluster.data(0));
+    cluster.start_member(0);
+    assert!(cluster.ios(&["get", "balance"]).trim_end() == value, "the write is lost");
+    assert!(code == 8 && report.contains("last write: parity restores 1 damaged record"), "{code} {report}");
+    cluster.await_log(0, "parity restores 1 damaged record");
+    stop(&mut cluster, 0);
+    assert_eq!(ios(&["fsck"], &cluster.data(0)).0, 0);
+}
+
+#[test]
+fn a_torn_write_is_dropped_with_a_message_and_stops_no_member() {
+    let mut cluster = damage_last_write(&"torn-".repeat(1000), |bytes| bytes[2000..].fill(0));
+    let (code, report) = ios(&["fsck"], &cluster.data(0));
+    assert!(code == 8 && report.contains("are dropped, because the write is incomplete"), "{code} {report}");
+    cluster.start_member(0);
+    assert_eq!(cluster.ios(&["get", "balance"]), "old\n");
+    cluster.await_log(0, "are dropped, because the write is incomplete");
 }
 
 #[test]

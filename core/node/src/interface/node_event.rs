@@ -26,6 +26,8 @@ pub enum NodeEvent {
         /// Whether recovery found that records were lost, but could not identify them.
         loss: bool,
     },
+    /// Recovery has restored or dropped records of the last group commit before a crash.
+    LastRoundDamaged(crate::journal::LastRound),
     /// The node has entered `epoch`, and votes in it from now on.
     Entered {
         epoch: Epoch,

@@ -3,6 +3,7 @@
 
 use super::{
     Identity, SnapshotMeta, identity,
+    parity::Trailer,
     record::{HEADER_BYTES, Header, RECORD_MAGIC, RecordKind, SLOT_BYTES, SLOT_MAGIC, footprint},
     segment,
 };
@@ -87,6 +88,17 @@ pub fn batches(writes: &[(u64, Bytes)]) -> Vec<Batch> {
         }));
     });
     batches
+}
+
+/// Whether `action` writes records together with their parity.
+pub fn has_parity(action: &DiskAction) -> bool {
+    let DiskAction::Write { file: FileId::Segment(_), writes } = action else { return false };
+    let mut has_trailer = false;
+    for_each_run(writes, &mut |offset, run| {
+        let records_bytes = parse_records(offset, run, 0, &mut Vec::new());
+        has_trailer |= Trailer::decode(&run[records_bytes..]).is_some();
+    });
+    has_trailer
 }
 
 /// Parses the facts in a whole segment file. Skips unreadable parts, and skips the old content of a reused file.

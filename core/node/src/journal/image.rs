@@ -27,12 +27,12 @@ struct Chunk {
     unreadable_ranges: Vec<(u64, u64)>,
 }
 
-/// The first offset of `magic` in `bytes`, among the offsets that are multiples of eight. Zeros are skipped quickly,
-/// because a new file is mostly zeros.
-fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
+/// The first offset of one of `magics` in `bytes`, among the offsets that are multiples of eight. Zeros are skipped
+/// quickly, because a new file is mostly zeros.
+fn find_in(bytes: &[u8], magics: [[u8; 4]; 2]) -> Option<usize> {
     const BLANK: [u8; 256] = [0; 256];
-    let find_in_chunk =
-        |chunk: &[u8]| chunk.as_chunks::<8>().0.iter().position(|bytes_at_offset| bytes_at_offset[..4] == magic);
+    let is_magic = |word: &[u8; 8]| word[..4] == magics[0] || word[..4] == magics[1];
+    let find_in_chunk = |chunk: &[u8]| chunk.as_chunks().0.iter().position(is_magic);
     let mut chunks = bytes.chunks(BLANK.len()).enumerate().filter(|(_, chunk)| **chunk != BLANK[..chunk.len()]);
     chunks.find_map(|(chunk_number, chunk)| Some(chunk_number * BLANK.len() + find_in_chunk(chunk)? * 8))
 }
@@ -68,14 +68,14 @@ impl<'a> FileReader<'a> {
         true
     }
 
-    /// Finds the first occurrence of `magic` at or after `from` whose offset is a multiple of eight. Unreadable ranges
-    /// are skipped.
-    pub(super) fn find(&mut self, magic: [u8; 4], from: u64) -> Option<u64> {
+    /// Finds the first occurrence of one of `magics` at or after `from` whose offset is a multiple of eight. Unreadable
+    /// ranges are skipped.
+    pub(super) fn find(&mut self, magics: [[u8; 4]; 2], from: u64) -> Option<u64> {
         let mut at = from.next_multiple_of(8);
         while at < self.length {
             let chunk = self.chunk(at);
             let bytes = &chunk.bytes[((at - chunk.start) as usize).min(chunk.bytes.len())..];
-            match find_in(bytes, magic) {
+            match find_in(bytes, magics) {
                 Some(position) => return Some(at + position as u64),
                 None => at = chunk.start + CHUNK_BYTES,
             }

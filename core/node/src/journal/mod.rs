@@ -41,6 +41,7 @@
 //! corrupt record can lose acknowledged data; keeping a torn one as "something unknown was here" can block the cluster.
 //! [`recovery`] tells them apart. A corrupt record is *unknown* if its index, view and digest can still be read from
 //! its header or slot. Otherwise it is a *loss*: up to some index, the member no longer knows all that it has accepted.
+//! Nothing tells them apart in the last round, so each round ends with [`parity`], from which recovery restores it.
 //!
 //! # Opening
 //! Opening only reads. The new incarnation appends to the newest segment, so a restart needs no additional disk space.
@@ -104,6 +105,7 @@ mod image;
 mod locations;
 mod manifest;
 mod options;
+mod parity;
 mod record;
 mod recovery;
 pub mod salvage;
@@ -119,11 +121,12 @@ mod writer;
 pub use crate::message::SnapshotMeta;
 pub use bootstrap::RestoreFormatter;
 pub use error::JournalError;
-pub use facts::{Extent, Fact, batches, contents, durable_extents, extents, facts};
+pub use facts::{Extent, Fact, batches, contents, durable_extents, extents, facts, has_parity};
 pub use identity::{corrupted_slots, identity_of, is_unfinished};
 pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Seal};
 pub use record::{Record, StateHash};
+pub use recovery::LastRound;
 pub(crate) use scrub::SCRUB_BYTES;
 pub use seal::{UnsealedDisk, seal};
 pub use segment::segment_bytes_min;
@@ -357,8 +360,7 @@ pub struct Journal {
     identity: IdentityFile,
     stage: WriterStage,
     is_ready: bool,
-    /// Whether recovery has dropped a record as torn.
-    pub(crate) has_dropped_torn_record: bool,
+    last_round: LastRound,
     /// Randomness for the ids of new segments.
     pub(crate) seed: u64,
     /// Number of the last disk operation in this incarnation.
@@ -468,7 +470,7 @@ impl Journal {
             identity,
             stage: WriterStage::Unstarted,
             is_ready: false,
-            has_dropped_torn_record: tail.is_torn,
+            last_round: tail.last_round,
             seed: 0,
             last_op: 0,
             cursor: manifest
@@ -506,6 +508,11 @@ impl Journal {
             sealed: 0,
         };
         Ok((journal, recovered))
+    }
+
+    /// What recovery has done with the last group commit of the previous incarnation.
+    pub fn last_round(&self) -> LastRound {
+        self.last_round
     }
 
     /// Whether the opening is complete: the recovered records and the new incarnation are durable.

@@ -17,6 +17,9 @@ pub struct JournalOptions {
     pub log_bytes: Option<u64>,
     /// When a record counts as durable, so that the acceptance in it may be acknowledged.
     pub seal: Seal,
+    /// Whether a group commit with lazy seals ends with parity, from which recovery can restore it. A server always
+    /// writes parity. The simulator also runs without it, as in the logs of earlier versions.
+    pub has_parity: bool,
     /// How long the journal must be idle before it writes pending id slots in a separate write. While group commits
     /// continue, the slots wait four times as long, and are then written with the next group commit.
     pub seal_idle: Nanos,
@@ -26,7 +29,8 @@ pub struct JournalOptions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seal {
     /// A record is durable once its data is synced. If the record is corrupted later, its id slot identifies it, but
-    /// only once that slot is durable too. That takes at most `5 * seal_idle` plus the time of four syncs.
+    /// only once that slot is durable too. That takes at most `5 * seal_idle` plus the time of four syncs. Until then,
+    /// parity protects the record.
     Lazy,
     /// A record is durable only once its id slot, a second copy of its header, is synced too. Even the newest record
     /// can then be identified if it is corrupt, at the price of a second sync.
@@ -49,6 +53,7 @@ impl Default for JournalOptions {
             segment_records: 32 * 1024,
             log_bytes: None,
             seal: Seal::Lazy,
+            has_parity: true,
             seal_idle: Nanos::millis(50),
         }
     }

@@ -109,7 +109,7 @@ pub(super) enum RecordKind {
 impl RecordKind {
     const ALL: [RecordKind; 3] = [RecordKind::Accepted, RecordKind::Committed, RecordKind::CommitIndex];
 
-    fn has_payload(self) -> bool {
+    pub(super) fn has_payload(self) -> bool {
         matches!(self, RecordKind::Accepted | RecordKind::Committed)
     }
 }

@@ -5,10 +5,11 @@
 //! their indexes.
 //!
 //! Recovery has to tell torn records from corrupt ones only in the tail of the newest segment, and only after a crash.
-//! A record there is *torn* if it is not intact and nothing shows that it was durable. Such a record was never
-//! acknowledged, and the log ends before it. Evidence of durability is a write that happens only after the record's
-//! sync: a slot, or a record of a later round. So a crash alone never looks like corruption (H8). The manifest records
-//! the decision, so that no later start makes it again.
+//! A record there is *torn* if it is not intact, nothing shows that it was durable, and the [parity](super::parity) of
+//! its round cannot restore it. Such a record was never acknowledged, and the log ends before it. Evidence of
+//! durability is a write that happens only after the record's sync: a slot, or a record or the trailer of a later
+//! round. So a crash alone never looks like corruption (H8). The manifest records the decision, so that no later start
+//! makes it again.
 //!
 //! After the loss of a tail, later starts replay only those of its records whose durability is proven. If the id table
 //! is unreadable too, the last intact records may never get that proof. So the start that detects the loss drops those
@@ -22,6 +23,7 @@ use super::{
     identity::StoredIdentity,
     image::FileReader,
     manifest::{self, LostTail, SegmentEntry},
+    parity::{TRAILER_HEAD_BYTES, TRAILER_MAGIC, Trailer},
     record::{HEADER_BYTES, Header, RECORD_MAGIC, Record, SLOT_BYTES, SLOT_MAGIC},
     segment::{HEADER_COPIES, SegmentHeader, blank_slot, data_offset, slot_offset},
 };
@@ -29,7 +31,42 @@ use crate::{
     ids::{DataDirectoryId, Index},
     interface::{FileId, ReadDisk},
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+/// What recovery has done with records that were not intact, and that nothing proved to have been durable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LastRound {
+    /// The number of records that were restored from parity.
+    pub restored: u32,
+    /// The number of records that were dropped: the first torn one, and all later ones that have left a trace.
+    pub dropped: u32,
+    /// The lowest and the highest index among the dropped batches whose headers are readable.
+    pub dropped_indexes: Option<(Index, Index)>,
+}
+
+impl LastRound {
+    /// One sentence for each thing that an operator should know.
+    pub fn describe(&self) -> Vec<String> {
+        let Self { restored, dropped, dropped_indexes } = *self;
+        let mut sentences = Vec::new();
+        if restored > 0 {
+            sentences.push(format!(
+                "parity restores {restored} damaged record(s), so nothing is lost. Unless the machine has lost power, \
+                 check the disk"
+            ));
+        }
+        if dropped > 0 {
+            let indexes = dropped_indexes.map(|(first, last)| format!(" with indexes {first} to {last}"));
+            sentences.push(format!(
+                "{dropped} record(s){} are dropped, because the write is incomplete. That is normal if a crash has \
+                 interrupted the write, which then was not acknowledged",
+                indexes.unwrap_or_default()
+            ));
+        }
+        sentences
+    }
+}
 
 /// The end of the recovered log, where the new incarnation continues.
 #[derive(Debug, Default)]
@@ -38,8 +75,7 @@ pub(super) struct Tail {
     pub(super) unsynced: Vec<(Header, Record)>,
     /// The records whose slots might not be durable.
     pub(super) unsealed: Vec<Header>,
-    /// Whether the log ends before a partly written record.
-    pub(super) is_torn: bool,
+    pub(super) last_round: LastRound,
     /// The offset for the next record. `None` if the newest file cannot take more records.
     pub(super) next_offset: Option<u64>,
 }
@@ -72,7 +108,7 @@ pub(super) fn read_log(
     for entry in &mut manifest {
         let mut reader = SegmentReader::new(disk, directory_id, *entry, length_of(entry));
         reader.find_headers(entry.number >= stored.newest_segment());
-        if reader.headers.values().any(|header| header.generation > stored.generation) {
+        if reader.newest_generation() > stored.generation {
             is_outdated = true;
             entry.is_closed = false;
         }
@@ -154,8 +190,12 @@ struct SegmentReader<'a> {
     headers: BTreeMap<u32, Header>,
     /// Every record below this ordinal is proven to have been durable.
     durable: u32,
-    /// Whether a header with a wrong checksum directly follows a record.
-    has_broken_header: bool,
+    /// The last offset at which a header with a wrong checksum directly follows a record or a trailer.
+    broken_header_offset: Option<u64>,
+    /// The trailer of the latest round that has a readable one.
+    trailer: Option<Trailer>,
+    /// The records of that round, restored from its parity when the first one is needed.
+    restored: Option<BTreeMap<u32, (Header, Record)>>,
 }
 
 impl<'a> SegmentReader<'a> {
@@ -168,7 +208,9 @@ impl<'a> SegmentReader<'a> {
             slots: Vec::new(),
             headers: BTreeMap::new(),
             durable: 0,
-            has_broken_header: false,
+            broken_header_offset: None,
+            trailer: None,
+            restored: None,
         }
     }
 
@@ -188,10 +230,17 @@ impl<'a> SegmentReader<'a> {
         }
         let last_consecutive = (0..).map_while(|ordinal| self.headers.get(&ordinal)).last();
         let mut from = last_consecutive.map_or(data_offset(self.entry.capacity), Header::end);
-        while let Some(offset) = self.image.find(RECORD_MAGIC, from) {
-            self.has_broken_header |= offset == from && Header::decode(RECORD_MAGIC, &self.bytes_at(offset)).is_none();
+        while let Some(offset) = self.image.find([RECORD_MAGIC, TRAILER_MAGIC], from) {
+            let bytes = self.bytes_at(offset);
+            if offset == from && bytes.starts_with(&RECORD_MAGIC) && Header::decode(RECORD_MAGIC, &bytes).is_none() {
+                self.broken_header_offset = Some(offset);
+            }
             from = offset + 1;
-            if let Some(header) = self.header_at(offset) {
+            if let Some(trailer) = self.decode_trailer(offset, &bytes) {
+                self.durable = self.durable.max(trailer.ordinals.start);
+                from = trailer.end();
+                self.trailer = Some(trailer);
+            } else if let Some(header) = self.decode_at(offset, &bytes) {
                 // A round starts only once the previous one is durable.
                 self.durable = self.durable.max(header.round_first);
                 if *self.headers.entry(header.ordinal).or_insert(header) == header {
@@ -226,7 +275,66 @@ impl<'a> SegmentReader<'a> {
 
     fn header_at(&mut self, offset: u64) -> Option<Header> {
         let bytes = self.bytes_at(offset);
-        self.decode(RECORD_MAGIC, &bytes).filter(|header| header.offset == offset)
+        self.decode_at(offset, &bytes)
+    }
+
+    /// The header of a record in `bytes`, which were read at `offset`.
+    fn decode_at(&self, offset: u64, bytes: &[u8]) -> Option<Header> {
+        self.decode(RECORD_MAGIC, bytes).filter(|header| header.offset == offset)
+    }
+
+    /// The trailer in `bytes`, which were read at `offset`, unless it belongs elsewhere or to an earlier opening.
+    fn decode_trailer(&self, offset: u64, bytes: &[u8]) -> Option<Trailer> {
+        let trailer = Trailer::decode(bytes)?;
+        let entry = &self.entry;
+        let is_own = trailer.tag == entry.tag(self.directory_id) && trailer.segment == entry.number;
+        let fits = trailer.ordinals.end <= entry.capacity
+            && trailer.round.start >= data_offset(entry.capacity)
+            && trailer.round.end == offset
+            && trailer.end() <= entry.size;
+        (is_own && fits && trailer.generation >= entry.generation).then_some(trailer)
+    }
+
+    /// The latest generation of the identity that anything in this segment was written in.
+    fn newest_generation(&self) -> u64 {
+        let generations = self.headers.values().map(|header| header.generation);
+        generations.chain(self.trailer.as_ref().map(|trailer| trailer.generation)).max().unwrap_or(0)
+    }
+
+    /// Restores a damaged record from the parity of its round, if that round is the last one.
+    fn restore(&mut self, ordinal: u32) -> Option<Record> {
+        let trailer = self.trailer.clone().filter(|trailer| trailer.ordinals.contains(&ordinal))?;
+        if self.restored.is_none() {
+            self.restored = Some(self.restore_round(&trailer));
+        }
+        let (header, record) = self.restored.as_mut()?.remove(&ordinal)?;
+        self.headers.insert(ordinal, header);
+        Some(record)
+    }
+
+    /// The records of a round that are intact once its parity is applied, up to the first one that is not. A round with
+    /// a read error is not restored, because writing less than a block there would fail too.
+    fn restore_round(&mut self, trailer: &Trailer) -> BTreeMap<u32, (Header, Record)> {
+        let mut records = BTreeMap::new();
+        let mut bytes = Vec::new();
+        let start = trailer.round.start;
+        if !self.image.read(start, trailer.end() - start, &mut bytes) {
+            return records;
+        }
+        let (round, rest) = bytes.split_at_mut((trailer.round.end - start) as usize);
+        trailer.restore(round, &rest[TRAILER_HEAD_BYTES..]);
+        let record_at = |offset: u64| {
+            let bytes = round.get((offset - start) as usize..)?;
+            let header = self.decode_at(offset, bytes)?;
+            let payload = bytes[HEADER_BYTES..].get(..header.length as usize)?;
+            Some((header, header.with_payload(payload.to_vec().into())?))
+        };
+        let mut offset = start;
+        while let Some((header, record)) = record_at(offset) {
+            offset = header.end();
+            records.insert(header.ordinal, (header, record));
+        }
+        records
     }
 
     /// The header in `bytes`, unless it belongs to another file or is a leftover of a torn write.
@@ -273,13 +381,16 @@ impl<'a> SegmentReader<'a> {
         let mut awaiting_proof = Vec::new();
         for ordinal in entry.records..entry.capacity {
             let Some(&slot) = self.slots.get(ordinal as usize) else { return false };
-            let header = self.headers.get(&ordinal).copied();
-            let record = header.and_then(|header| read_record(&mut self.image, &header));
+            let mut record = self.headers.get(&ordinal).and_then(|header| read_record(&mut self.image, header));
+            if record.is_none() && ordinal >= self.durable {
+                record = self.restore(ordinal);
+                tail.last_round.restored += u32::from(record.is_some());
+            }
             if record.is_none() && slot == SlotState::Blank && ordinal >= self.durable {
-                tail.is_torn = self.has_broken_header || self.headers.range(ordinal..).next().is_some();
+                self.count_dropped(ordinal, &mut tail.last_round);
                 break;
             }
-            let Some(header) = header else {
+            let Some(&header) = self.headers.get(&ordinal) else {
                 is_complete = false;
                 continue;
             };
@@ -304,6 +415,18 @@ impl<'a> SegmentReader<'a> {
             }
         }
         is_complete
+    }
+
+    /// Describes the records from the ordinal `first` on, which are dropped.
+    fn count_dropped(&self, first: u32, last_round: &mut LastRound) {
+        let kept_end = self.headers.range(..first).next_back().map_or(0, |(_, header)| header.end());
+        let has_broken_header = self.broken_header_offset.is_some_and(|offset| offset >= kept_end);
+        let end_of_headers = self.headers.last_key_value().map_or(0, |(ordinal, _)| ordinal + 1);
+        let end_of_round = self.trailer.as_ref().map_or(0, |trailer| trailer.ordinals.end);
+        last_round.dropped = end_of_headers.max(end_of_round).max(first + u32::from(has_broken_header)) - first;
+        let batches = self.headers.range(first..).filter(|(_, header)| header.kind.has_payload());
+        let indexes = batches.map(|(_, header)| header.index);
+        last_round.dropped_indexes = indexes.clone().min().zip(indexes.max());
     }
 
     /// The offset after the first `records` records, if the rest of the file can be used.

@@ -7,13 +7,14 @@
 use super::{
     Journal,
     manifest::{self, LostTail, SegmentEntry},
+    parity::{Trailer, trailer_bytes},
     record::{ALIGN, HEADER_BYTES, Header, RECORD_MAGIC, Record, RecordKind, SLOT_BYTES, SLOT_MAGIC, footprint},
-    recovery::Tail,
+    recovery::{LastRound, Tail},
     segment::{SegmentHeader, data_offset, segment_size_for, slot_offset},
 };
 use crate::{
     ids::{Digest, Index, OpId, View},
-    interface::{DiskAction, FileId, Output},
+    interface::{DiskAction, FileId, NodeEvent, Output},
     journal::Seal,
     service::hash_words,
     time::Time,
@@ -123,9 +124,9 @@ impl Tail {
     /// must never be durable before its record.
     pub(super) fn writes(self) -> Vec<DiskAction> {
         let (headers, records): (Vec<Header>, Vec<Record>) = self.unsynced.into_iter().unzip();
-        let mut slots = WriteBuilder::with_capacity_for(self.unsealed.len(), &[]);
+        let mut slots = WriteBuilder::with_capacity_for(self.unsealed.len(), &[], None);
         self.unsealed.chunk_by(|header, next| header.ordinal + 1 == next.ordinal).for_each(|run| slots.add_slots(run));
-        let mut bodies = WriteBuilder::with_capacity_for(0, &records);
+        let mut bodies = WriteBuilder::with_capacity_for(0, &records, None);
         headers.chunks(1).zip(records.chunks(1)).for_each(|(header, record)| bodies.add_records(header, record));
         let writes = [(slots, self.unsealed.first()), (bodies, headers.first())];
         writes.into_iter().filter_map(|(chunks, first)| Some(chunks.write(FileId::Segment(first?.segment)))).collect()
@@ -135,6 +136,9 @@ impl Tail {
 impl Journal {
     /// Starts every disk operation that is ready, except rounds, which wait for the end of the driver's loop iteration.
     pub(super) fn start_ready_operations(&mut self, now: Time, out: &mut Vec<Output>) {
+        if self.stage == WriterStage::Unstarted && self.last_round != LastRound::default() {
+            Output::emit_event(out, NodeEvent::LastRoundDamaged(self.last_round));
+        }
         match self.stage {
             WriterStage::Unstarted if self.opening_writes.is_empty() => {
                 self.stage = WriterStage::Rolling { since: now }
@@ -275,7 +279,8 @@ impl Journal {
     /// Continues the switch to the next segment: seals the current one, and creates the next one. An existing next
     /// segment is used if it can hold the first staged record (the oldest one that waits for a round).
     fn roll_segment(&mut self, now: Time, out: &mut Vec<Output>) {
-        let bytes = self.staged.first().map_or(0, Record::footprint);
+        let start = data_offset(self.options.segment_records);
+        let bytes = self.staged.first().map_or(0, |record| self.round_bytes(start, record.footprint()));
         let next = self.next_segment.filter(|next| Cursor::start_of(next).has_capacity(next, 1, bytes));
         if next.is_none() {
             self.create_next_segment(now, bytes, out);
@@ -298,6 +303,16 @@ impl Journal {
         self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
     }
 
+    /// Whether rounds end with a trailer. With eager seals, every acknowledged record has a slot instead.
+    fn writes_trailers(&self) -> bool {
+        self.options.has_parity && self.options.seal == Seal::Lazy
+    }
+
+    /// The size in bytes of a round at the offset `start`, including its trailer.
+    fn round_bytes(&self, start: u64, record_bytes: u64) -> u64 {
+        record_bytes + if self.writes_trailers() { trailer_bytes(&(start..start + record_bytes)) } else { 0 }
+    }
+
     /// Whether [`Journal::flush`] would start a round. Commit index records alone do not cause a round.
     pub(super) fn wants_group_commit(&self) -> bool {
         let must_seal_now = self.options.seal == Seal::Eager && !self.unsealed.is_empty();
@@ -314,7 +329,8 @@ impl Journal {
         let mut bytes = 0;
         for record in &self.staged {
             bytes += record.footprint();
-            if !self.cursor().has_capacity(self.segment(), fitting_count as u64 + 1, bytes) {
+            let round_bytes = self.round_bytes(self.cursor().offset, bytes);
+            if !self.cursor().has_capacity(self.segment(), fitting_count as u64 + 1, round_bytes) {
                 break;
             }
             fitting_count += 1;
@@ -335,9 +351,14 @@ impl Journal {
         let headers = self.assign_positions(round_records);
         let slots = if count == 0 || self.wants_seal(now) { core::mem::take(&mut self.unsealed) } else { Vec::new() };
         let sealed_records = if self.unsealed.is_empty() { self.synced } else { self.sealed };
-        let mut chunks = WriteBuilder::with_capacity_for(slots.len(), round_records);
+        let trailer = Trailer::of(&headers).filter(|_| self.writes_trailers());
+        let mut chunks = WriteBuilder::with_capacity_for(slots.len(), round_records, trailer.as_ref());
         chunks.add_slots(&slots);
         chunks.add_records(&headers, round_records);
+        if let Some(trailer) = trailer {
+            chunks.add_trailer(&trailer);
+            self.cursor = Some(Cursor { offset: trailer.end(), ..self.cursor() });
+        }
         let bytes = round_records.iter().map(|record| record.footprint() as usize).sum();
         staged.drain(..count);
         self.staged = staged;
@@ -441,11 +462,12 @@ impl Journal {
 }
 
 impl WriteBuilder {
-    fn with_capacity_for(slots: usize, records: &[Record]) -> Self {
+    fn with_capacity_for(slots: usize, records: &[Record], trailer: Option<&Trailer>) -> Self {
         let copied_bytes = |length| if length < ZERO_COPY_BYTES_MIN { length } else { 0 };
         let payload = |record: &Record| record.payload().map_or(0, |payload| copied_bytes(payload.len()));
         let record_bytes: usize = records.iter().map(|record| HEADER_BYTES + payload(record) + ALIGN as usize).sum();
-        Self { buffer: Vec::with_capacity(slots * SLOT_BYTES + record_bytes), chunks: Vec::new() }
+        let trailer_bytes = trailer.map_or(0, |trailer| trailer_bytes(&trailer.round) as usize);
+        Self { buffer: Vec::with_capacity(slots * SLOT_BYTES + record_bytes + trailer_bytes), chunks: Vec::new() }
     }
 
     /// Adds the slots of consecutive records.
@@ -480,6 +502,24 @@ impl WriteBuilder {
         }
         if self.buffer.len() > from {
             self.chunks.push((offset, Chunk::Buffered { from, to: self.buffer.len() }));
+        }
+    }
+
+    /// Adds the trailer of the records that were added last.
+    fn add_trailer(&mut self, trailer: &Trailer) {
+        let from = self.buffer.len();
+        let end = from + trailer_bytes(&trailer.round) as usize;
+        self.buffer.resize(end, 0);
+        let (earlier, encoded) = self.buffer.split_at_mut(from);
+        let round = self.chunks.iter().filter(|(offset, _)| *offset >= trailer.round.start);
+        let round_bytes = round.map(|(_, chunk)| match chunk {
+            Chunk::Buffered { from, to } => &earlier[*from..*to],
+            Chunk::ZeroCopy(payload) => &payload[..],
+        });
+        trailer.encode(round_bytes, encoded);
+        match self.chunks.last_mut() {
+            Some((_, Chunk::Buffered { to, .. })) => *to = end,
+            _ => self.chunks.push((trailer.round.end, Chunk::Buffered { from, to: end })),
         }
     }
 

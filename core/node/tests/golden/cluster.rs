@@ -116,6 +116,7 @@ impl Cluster {
                 "length_bytes" => options.length_bytes = value.parse().map_err(|_| invalid())?,
                 "segment_records" => options.journal.segment_records = value.parse().map_err(|_| invalid())?,
                 "seal" => options.journal.seal = if value == "eager" { Seal::Eager } else { Seal::Lazy },
+                "parity" => options.journal.has_parity = value == "on",
                 "launch" => options.startup_options = (value == "on").then(Box::default),
                 "hello" => manual_hello = value == "manual",
                 "client" => client = if value == "local" { LOCAL_CLIENT } else { return Err(invalid()) },

@@ -23,7 +23,7 @@ names!(EVENTS, NodeEvent {
     Restored { .. }, Receiving { .. },
     Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
     Entered { .. }, ReadIndexServed { .. }, DiskFull { .. }, Slow { .. }, Shed {},
-    Admin { .. }, LimitReached(..), TimeOfDayBatch { .. }
+    Admin { .. }, LimitReached(..), TimeOfDayBatch { .. }, LastRoundDamaged(..)
 } except {
     // Golden scripts have no users. The integration tests check these events in a member's log.
     Audit, AuditedRead, Denied,

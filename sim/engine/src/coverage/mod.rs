@@ -131,6 +131,10 @@ coverage_points! {
     ReliesOnRepairedCopy = "repaired_copy_counts",
     /// The newest record on a disk is corrupted, and the journal syncs two copies of each header (`Seal::Eager`).
     NewestRecordCorrupted = "newest_record_rots",
+    /// A record is corrupted before the second copy of its header is durable, so that only parity protects it.
+    UnsealedRecordCorrupted = "unsealed_record_corrupted",
+    /// A starting member restores a record from parity.
+    RecordRestored = "record_restored",
     /// A leader dies before it has executed a chosen batch.
     LeaderDiesBeforeExecuting = "leader_dies_early",
     /// A process dies while it writes one half of its identity file.

@@ -57,6 +57,7 @@ pub(super) fn generate_cluster(rng: &mut Sampler, seed: u64) -> Cluster {
         false => Nanos::ZERO,
     };
     options.check_replay = substream.one_in(6);
+    options.journal.has_parity = !substream.one_in(6);
     cluster
 }
 

@@ -374,6 +374,7 @@ impl EventKind {
             | NodeEvent::AuditedRead { .. }
             | NodeEvent::TimeOfDayBatch { .. }
             | NodeEvent::CapacitiesBatch { .. }
+            | NodeEvent::LastRoundDamaged(_)
             | NodeEvent::Denied { .. }
             | NodeEvent::LogRepaired => return None,
         })

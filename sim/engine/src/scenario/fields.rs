@@ -288,6 +288,7 @@ record! { Cluster {
     "segment_bytes" => options.journal.segment_bytes;
     "segment_records" => options.journal.segment_records;
     "seal" => options.journal.seal;
+    "parity" => options.journal.has_parity;
     "seal_idle" => options.journal.seal_idle;
     "fetch_entries" => options.limits.fetch_entries;
     "fetch_bytes" => options.limits.fetch_bytes;

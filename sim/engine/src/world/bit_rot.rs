@@ -52,6 +52,7 @@ impl World {
             self.ghost().on_disk_made_readable();
         }
         sometimes!(self.outcome, NewestRecordCorrupted, self.budget.is_newest_sealed_eagerly(id, record));
+        sometimes!(self.outcome, UnsealedRecordCorrupted, self.budget.relies_on_parity(id, record));
         self.emit(Kind::DiskCorrupted(id));
         self.budget.record_bit_rot(id, record, part, (file, offset, length));
         sometimes!(self.outcome, ReliesOnRepairedCopy, self.budget.relies_on_repairs());

@@ -29,6 +29,7 @@ impl World {
             NodeEvent::Opened { unknown, loss, .. } => {
                 sometimes!(self.outcome, CorruptAndIncompleteLog, *unknown > 0 && *loss)
             }
+            NodeEvent::LastRoundDamaged(round) => sometimes!(self.outcome, RecordRestored, round.restored > 0),
             NodeEvent::SteppedDown { reason, .. } => self.outcome.coverage.record_variant(reason),
             NodeEvent::Committed { index, learned: cause, .. } => {
                 self.outcome.coverage.record_variant(cause);

@@ -35,6 +35,7 @@ impl World {
 pub(super) fn counter_of(node_event: &NodeEvent) -> Option<Counter> {
     Some(match node_event {
         NodeEvent::Opened { .. }
+        | NodeEvent::LastRoundDamaged(_)
         | NodeEvent::Bootstrapped { .. }
         | NodeEvent::Quarantined(_)
         | NodeEvent::Verified { .. }

@@ -170,7 +170,7 @@ fn split_into_atoms(file: FileId, writes: &[(u64, Bytes)], granularity: Granular
     for (offset, bytes) in writes {
         let is_boundary = |at: &usize| {
             let head = &bytes[*at..(*at + 4).min(bytes.len())];
-            *at == 0 || head == b"ioRc" || head == b"ioId"
+            *at == 0 || head == b"ioRc" || head == b"ioId" || head == b"ioPy"
         };
         let starts: Vec<usize> = (0..bytes.len()).step_by(8).filter(is_boundary).collect();
         for (position, start) in starts.iter().enumerate() {
@@ -543,6 +543,18 @@ fn sealing_eagerly_survives_the_same_crashes() {
         vec![(workload.clone(), fine), (workload, Granularity { atoms_per_record: 1, independent_atoms: 1 })],
     );
     assert!(open_count > 5000, "{open_count}");
+}
+
+/// Parity restores some of the torn rounds, and must never bring back a record that an earlier start has dropped.
+#[test]
+fn rounds_with_parity_survive_the_same_crashes() {
+    let with_parity = |records| JournalOptions { has_parity: true, ..options(records, 4 << 10) };
+    let fine = Granularity { atoms_per_record: 2, independent_atoms: 6 };
+    let open_count = Explorer::explore(&with_parity(4), vec![(rollover_workload(1), fine)]);
+    assert!(open_count > 2000, "{open_count}");
+    let coarse = Granularity { atoms_per_record: 1, independent_atoms: 4 };
+    let incarnations = vec![(basic_workload(1), coarse), (vec![Action::Append(vec![accepted(9, 1)])], coarse)];
+    Explorer::explore_with_stride(&with_parity(32), incarnations, SAMPLE_STRIDE);
 }
 
 /// Takes two snapshots in a log whose segments hold four records. Records are written while a snapshot is being

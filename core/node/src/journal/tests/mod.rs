@@ -5,6 +5,7 @@ mod basic;
 mod crash;
 mod corruption_model;
 mod full;
+mod last_round;
 mod recovered_state;
 mod opening;
 mod corruption;
@@ -18,7 +19,7 @@ use crate::{
     batch::{Batch, BatchBuilder, Command, Timestamp},
     configuration::{Configuration, ConfigurationSpec},
     ids::{DataDirectoryId, Index, NodeId, Sequence, SessionId, View},
-    interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
+    interface::{DiskAction, DiskError, DiskResult, FileId, NodeEvent, Output, ReadDisk},
     journal::{JournalOptions, Seal},
     message::Unknown,
     time::{Nanos, Time},
@@ -105,7 +106,8 @@ fn configuration() -> Configuration {
     Configuration::new(spec).unwrap()
 }
 
-/// Options for segments that hold `records` records, in a data area of `bytes` bytes.
+/// Options for segments that hold `records` records, in a data area of `bytes` bytes. Rounds have no trailers, so
+/// that tests can compute the offsets of records.
 fn options(records: u32, bytes: u64) -> JournalOptions {
     let data_offset = super::segment::data_offset(records);
     JournalOptions {
@@ -113,6 +115,7 @@ fn options(records: u32, bytes: u64) -> JournalOptions {
         segment_records: records,
         log_bytes: None,
         seal: Seal::Lazy,
+        has_parity: false,
         seal_idle: Nanos::millis(5),
     }
 }
@@ -160,6 +163,7 @@ impl Harness {
     fn flush(&mut self) {
         let mut out = Vec::new();
         self.journal.flush(self.now, &mut out);
+        out.retain(|output| !matches!(output, Output::Event(NodeEvent::LastRoundDamaged(_))));
         self.pending.extend(out);
     }
 

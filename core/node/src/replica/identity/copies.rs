@@ -302,7 +302,7 @@ impl Replica {
         let sighting = hello.lineage.sighting(self.member.id, self.member.links.directory_id());
         let lacks_more =
             sighting.is_none_or(|sighting| lineage.conflict(self.member.incarnation, with_loss, sighting).is_some());
-        if lacks_more || !context.journal.has_dropped_torn_record || self.member.is_leader_or_candidate() {
+        if lacks_more || context.journal.last_round().dropped == 0 || self.member.is_leader_or_candidate() {
             self.retire(Quarantine::OldCopy);
         } else if context.journal.mark_tail_lost(context.now, context.out) {
             // The next `Hello` reports the loss.

@@ -15,6 +15,9 @@
 //!    With lazy seals, the documentation promises to detect corruption in all records above a certain age. The oracle
 //!    `seal` requires a durable slot for each of them, so a node cannot shrink the budget by writing its slots late.
 //!
+//!    A body without a slot may be corrupted if it was written with parity, and only within one sector. That is allowed
+//!    once among the records that a disk has at the time, because they may share their parity.
+//!
 //! 2. *A clean phase 1 quorum.* The stable members with a clean disk must contain a phase 1 quorum. Every phase 2
 //!    quorum intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the
 //!    liveness phase, and the other copies can be repaired from that copy.
@@ -88,6 +91,7 @@
 //!
 //! Bit rot affects durable bytes only. Data in the page cache is affected only by crashes.
 
+use super::disk::SECTOR_BYTES;
 use crate::{
     choice::{Chooser, Stream},
     scenario::{
@@ -97,7 +101,7 @@ use crate::{
 };
 use iosdb_core::{
     Configuration, Digest, DiskAction, FileId, Index, NodeId, NodeSet, Seal, View,
-    journal::{Fact, Recovered, durable_extents},
+    journal::{Fact, Recovered, durable_extents, has_parity},
 };
 
 /// Size of an identity slot in bytes.
@@ -171,6 +175,8 @@ struct RecordLocation {
     slot: Option<(u64, u64)>,
     /// Whether the node promises to detect corruption of the body even if there is no slot.
     is_detection_guaranteed: bool,
+    /// Whether the record was written with parity, and no record that may share that parity is corrupted.
+    has_parity: bool,
 }
 
 /// Whether every phase 1 quorum shares with every phase 2 quorum a member that is not in `lying_disks`.
@@ -300,8 +306,14 @@ impl FaultBudget {
             DiskAction::Write { .. } | DiskAction::Read { .. } => {}
         }
         let extents = durable_extents(action);
-        for extent in extents.iter().filter(|_| self.tracks_records) {
-            add_location(records, action.file(), &extent.fact, (extent.offset, extent.length));
+        if self.tracks_records {
+            let known_count = records.len();
+            for extent in &extents {
+                add_location(records, action.file(), &extent.fact, (extent.offset, extent.length));
+            }
+            if has_parity(action) {
+                records[known_count..].iter_mut().for_each(|location| location.has_parity = true);
+            }
         }
         let facts: Vec<Fact> = extents.into_iter().map(|extent| extent.fact).collect();
         for fact in &facts {
@@ -551,14 +563,21 @@ impl FaultBudget {
             !is_undetectable(location.file)
                 && (corruption != Corruption::Unreadable || !disk.has_undetectable_record(location.file))
         };
-        let is_eligible =
-            |numbered: &&(usize, &RecordLocation)| numbered.1.allows_corruption_of(part) && file_allows(numbered.1);
+        let relies_on_parity =
+            |location: &RecordLocation| part == BitRotPart::Body && location.relies_on_parity_against(corruption);
+        let is_eligible = |(_, location): &&(usize, &RecordLocation)| {
+            (location.allows_corruption_of(part) || relies_on_parity(location)) && file_allows(location)
+        };
         let all: Vec<(usize, &RecordLocation)> = disk.records.iter().enumerate().collect();
         let found = match index {
             // The newest record of an index is the one that counts.
             Some(index) => all.iter().rev().find(|numbered| numbered.1.index == Index(index)).filter(is_eligible),
             None => {
-                let eligible: Vec<&(usize, &RecordLocation)> = all.iter().filter(is_eligible).collect();
+                let mut eligible: Vec<&(usize, &RecordLocation)> = all.iter().filter(is_eligible).collect();
+                // Records rely on parity only for a moment, so they are chosen whenever there are any.
+                if eligible.iter().any(|(_, location)| relies_on_parity(location)) {
+                    eligible.retain(|(_, location)| relies_on_parity(location));
+                }
                 let last = (eligible.len() as u64).saturating_sub(1);
                 let pick = choose.between(0, last, Stream::BitRot, &[rng_key[0], rng_key[1], eligible.len() as u64]);
                 eligible.get(pick as usize).copied()
@@ -613,6 +632,11 @@ impl FaultBudget {
         self.has_eager_seals && record.is_some_and(|record| record + 1 == self.disks[usize::from(id.0)].records.len())
     }
 
+    /// Whether `record` is the position of a record on the disk of `id` that only parity protects.
+    pub(super) fn relies_on_parity(&self, id: NodeId, record: Option<usize>) -> bool {
+        record.is_some_and(|record| !self.disks[usize::from(id.0)].records[record].is_detectable())
+    }
+
     /// Records that a bit of `range` is flipped. Returns whether that has happened before. The range decides which bit
     /// flips, so a second flip can undo the first.
     pub(super) fn record_bit_flip(&mut self, id: NodeId, range: (FileId, u64, u64)) -> bool {
@@ -642,7 +666,12 @@ impl FaultBudget {
                 disk.corrupted_identity_slots.push(offset);
                 self.rotted_identities.insert(id);
             }
-            Some(_) => self.mark_corrupted(id),
+            Some(record) => {
+                if !disk.records[record].is_detectable() {
+                    disk.records.iter_mut().for_each(|location| location.has_parity = false);
+                }
+                self.mark_corrupted(id);
+            }
         }
     }
 }
@@ -696,6 +725,7 @@ fn add_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, ex
         body: extent,
         slot: None,
         is_detection_guaranteed: false,
+        has_parity: false,
     });
 }
 
@@ -719,6 +749,17 @@ impl RecordLocation {
             BitRotPart::Slot => self.slot.is_some(),
             BitRotPart::Identity | BitRotPart::Snapshot | BitRotPart::Segment => false,
         }
+    }
+
+    /// Whether the body has no slot yet, but recovery must restore it after this corruption.
+    fn relies_on_parity_against(&self, corruption: Corruption) -> bool {
+        let (offset, length) = self.body;
+        let is_within_one_sector = match corruption {
+            Corruption::Bit => true,
+            Corruption::Unreadable | Corruption::Missing => false,
+            _ => offset / SECTOR_BYTES == (offset + length - 1) / SECTOR_BYTES,
+        };
+        self.has_parity && !self.is_detectable() && is_within_one_sector
     }
 
     /// Whether recovery must notice corruption of the body.

@@ -197,9 +197,19 @@ fn reported_repair_marks_the_disk_clean() {
 }
 
 #[test]
+fn a_record_that_only_parity_protects_may_be_corrupted_once() {
+    let mut budget = budget(QuorumSpec::Majority, &[]);
+    budget.disks[0].records[0].slot = None;
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Unreadable), "nothing");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "nothing");
+}
+
+#[test]
 fn with_eager_seals_a_record_may_be_corrupted_once_it_is_acknowledged() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     budget.disks[0].records[0].slot = None;
+    budget.disks[0].records[0].has_parity = false;
     let RecordLocation { view, index, .. } = budget.disks[0].records[0];
     budget.record_acknowledgement(N0, view, index);
     assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "nothing", "eager seals are off");
