@@ -362,6 +362,10 @@ impl Replica {
                 Effect::Send { to, message } => {
                     context.out.push(Output::Send { to: NodeSet::only(to), message: *message })
                 }
+                Effect::AcknowledgeHeartbeat { view, number } => {
+                    let message = self.heartbeat_ack(context, view, number);
+                    context.send_to(view.node, message);
+                }
                 Effect::Accepted { acceptance, coordinator } => {
                     let vote = acceptance.into_vote(context.journal);
                     let Proposal { view, index, digest } = vote.proposal();

@@ -88,6 +88,8 @@ pub enum Effect {
         /// Boxed to keep `Effect` small, because acceptances are far more frequent.
         message: Box<PeerMessage>,
     },
+    /// Acknowledge a heartbeat that arrived before the promise of its view was durable.
+    AcknowledgeHeartbeat { view: View, number: u64 },
     /// Count an acceptance here, or report it to the replica that runs phase 2 for the index.
     Accepted {
         acceptance: Acceptance,

@@ -102,19 +102,25 @@ impl Replica {
         );
         self.reads.grant(from, context.now);
         self.learn_commit_index(context, commit);
+        if self.member.paxos.is_promise_durable(context.journal) {
+            self.report_digest(context, from);
+            let message = self.heartbeat_ack(context, view, number);
+            context.send_to(from, message);
+        } else if !self.withheld_effects.is_full(context, &self.member) {
+            let effect = Effect::AcknowledgeHeartbeat { view, number };
+            self.withheld_effects.push(context.journal, AfterSync::new(effect));
+        }
+    }
+
+    /// The acknowledgement of a heartbeat. It describes this member as it is now, so it must be sent at once. While an
+    /// acknowledgement waits for the disk, the member may lose its state, and must then no longer offer to lead.
+    pub(crate) fn heartbeat_ack(&self, context: &StepContext, view: View, number: u64) -> PeerMessage {
         let lacks_state = self.catch_up.lacks_state(&self.member);
         let prefix = self.member.log().prefix();
         let incomplete_until = if lacks_state { Some(Index::ZERO) } else { self.member.paxos.incomplete_until() };
         let checkpoint = self.peer_evidence.checkpoint().map(Box::new);
-        let can_lead = self.can_take_over(context, from);
-        let message = PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, prefix };
-        if self.member.paxos.is_promise_durable(context.journal) {
-            self.report_digest(context, from);
-            context.send_to(from, message);
-        } else if !self.withheld_effects.is_full(context, &self.member) {
-            self.withheld_effects
-                .push(context.journal, AfterSync::new(Effect::Send { to: from, message: Box::new(message) }));
-        }
+        let can_lead = self.can_take_over(context, view.node);
+        PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, prefix }
     }
 
     pub(crate) fn heartbeat_acked(
@@ -145,12 +151,15 @@ impl Replica {
         if ack.reported_commit_index > committable && has_recovered {
             return self.become_follower(context, StepDown::Overtaken);
         }
-        ack.number = ack.number.max(number);
         ack.received_at = context.now;
         ack.last_contact_at = context.now;
-        ack.lacks_state = incomplete_until == Some(Index::ZERO);
-        ack.is_repairing = incomplete_until.is_some();
-        ack.can_lead = can_lead;
+        // An acknowledgement that has been overtaken may describe a state that the follower no longer has.
+        if number >= ack.number {
+            ack.number = number;
+            ack.lacks_state = incomplete_until == Some(Index::ZERO);
+            ack.is_repairing = incomplete_until.is_some();
+            ack.can_lead = can_lead;
+        }
         self.replication.latency.heartbeat_acked(from, number, context.now, &self.member.options);
         leader.raise_fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state_hash(context, from, checkpoint);

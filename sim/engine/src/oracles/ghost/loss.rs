@@ -7,7 +7,7 @@
 
 use super::{Ghost, PropertyViolation, messages::VIEW_MAX};
 use crate::oracle::Oracle;
-use iosdb_core::{Index, NodeId, NodeSet};
+use iosdb_core::{Index, NodeId};
 use std::collections::BTreeMap;
 
 /// The members that have lost data.
@@ -21,9 +21,6 @@ pub(super) struct Losses {
     pub(super) lost_through: BTreeMap<NodeId, Index>,
     /// Members whose snapshot was unreadable, and the last index that the snapshot covered.
     lost_snapshots: BTreeMap<NodeId, Index>,
-    /// Members that dropped their state before they had acknowledged a heartbeat of their view. They may still hold
-    /// back acknowledgements from before the drop, until their promise is durable.
-    has_outdated_acks: NodeSet,
 }
 
 impl Losses {
@@ -37,7 +34,6 @@ impl Ghost {
     /// which.
     pub(super) fn on_start(&mut self, node: NodeId, loss: bool) {
         self.losses.lost_snapshots.remove(&node);
-        self.losses.has_outdated_acks = self.losses.has_outdated_acks.without(node);
         self.losses.incomplete.remove(&node);
         if loss {
             let bound = self.losses.lost_through.get(&node).copied().unwrap_or(Index::MAX);
@@ -58,10 +54,6 @@ impl Ghost {
 
     /// Records that `node` has no state until it has installed a snapshot of at least `index`.
     pub(super) fn on_state_dropped(&mut self, node: NodeId, index: Index) {
-        let view = self.promised(node);
-        if !self.member(node).heartbeat_acks.contains_key(&view) {
-            self.losses.has_outdated_acks.insert(node);
-        }
         self.losses.lost_snapshots.insert(node, index);
     }
 
@@ -103,11 +95,9 @@ impl Ghost {
         incomplete_until: Option<Index>,
     ) -> Result<(), PropertyViolation> {
         if incomplete_until == Some(Index::ZERO) {
-            self.losses.has_outdated_acks = self.losses.has_outdated_acks.without(node);
-        } else if !self.losses.has_outdated_acks.contains(node) {
-            self.check_state_present(node, Oracle::Leadership, "reports that it could lead")?;
+            return Ok(());
         }
-        Ok(())
+        self.check_state_present(node, Oracle::Leadership, "reports that it could lead")
     }
 
     /// Checks that `node` has not lost its state, because `action` requires that state.

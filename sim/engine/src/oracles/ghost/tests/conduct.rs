@@ -167,6 +167,25 @@ fn a_candidate_has_its_state_and_all_earlier_epochs() {
 }
 
 #[test]
+fn even_the_first_acknowledgement_in_a_view_reports_a_dropped_state() {
+    let mut test = Fixture::new(QuorumSpec::Majority);
+    let bootstrapped = Some((iosdb_core::ClusterId(1), Vec::new()));
+    test.makes_durable(N0, Fact::Identity(Identity { bootstrapped, ..identity(N0, OLD_VIEW, 1) }));
+    test.emit_event(N0, NodeEvent::PreVoteStarted { view: OWN_VIEW });
+    test.emit_event(N0, NodeEvent::StateDropped { index: Index(1) });
+    let ack = PeerMessage::HeartbeatAck {
+        view: OLD_VIEW,
+        number: 1,
+        incomplete_until: None,
+        can_lead: true,
+        checkpoint: None,
+        prefix: Default::default(),
+    };
+    test.sends(N0, ack);
+    test.assert_violation(Oracle::Leadership, "it has lost its state");
+}
+
+#[test]
 fn a_leader_has_received_whole_promises() {
     let leads = |run: Run| run.emits(NodeEvent::Leading { view: OWN_VIEW, recovered: Index::ZERO });
     leads(Run::candidate().receives(promise_chunk(1, 5)).receives(promise_chunk(5, 10))).assert_ok();
