@@ -151,6 +151,8 @@ pub enum WorldEvent<'a> {
     /// The member's process is about to exit.
     MemberExiting { id: NodeId, is_power_loss: bool },
     MemberResumed(NodeId),
+    /// The member's clock has jumped or changed its rate, so deadlines on that clock are due at other times.
+    MemberClockChanged(NodeId),
     /// The simulated operator has sent the requests of an `inspect` line to the member.
     Inspected(NodeId),
     /// The node has sent the operator the description or a block of a snapshot.

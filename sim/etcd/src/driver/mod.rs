@@ -102,7 +102,7 @@ impl Workload for Etcd {
             WorldEvent::BeforeCalmPhase => driver.remove_etcd_clients(),
             WorldEvent::MemberShutDown(id) => driver.stop_gateway(id),
             WorldEvent::MemberExiting { id, is_power_loss } => driver.drop_gateway(id, is_power_loss),
-            WorldEvent::MemberResumed(id) => driver.wake_gateway(id),
+            WorldEvent::MemberResumed(id) | WorldEvent::MemberClockChanged(id) => driver.wake_gateway(id),
             WorldEvent::GatewayResponse { id, connection, response } => {
                 driver.respond_to_gateway(id, connection, response.clone());
             }

@@ -81,6 +81,24 @@ fn observing_generated_runs_does_not_change_them() {
     }
 }
 
+/// A gateway's deadlines are on its member's clock. If its timer ignored a jump, the oracle `availability` would blame
+/// the gateway for sleeping past a deadline.
+#[test]
+fn a_clock_jump_fires_the_timers_of_a_gateway() {
+    let jumps: String = (0..3).map(|member| format!("at 2050ms jump n{member} 10s\n")).collect();
+    let scenario = parse(&format!(
+        "client-network delay=10us\nworkload ops=0 etcd_clients=1\nat 500ms partition n0 | n1 | n2\n\
+         at 2s c0 put k v\n{jumps}run 3s\nliveness off"
+    ));
+    let (ends, outcome) = world().run_with_listener(&scenario, Vec::new(), |ends, time, event| {
+        if matches!(event, TraceEvent::OperationEnded { .. }) {
+            ends.push(time.0 / 1_000_000);
+        }
+    });
+    assert_eq!(outcome.violation, None);
+    assert_eq!(ends, [2050], "the call must fail in the millisecond in which its timeout passes");
+}
+
 #[test]
 fn a_long_run_shows_the_latest_etcd_calls() {
     let scenario = parse("workload ops=40 etcd_clients=1\nat 1900ms c0 put last v\nrun 2s\nliveness off");

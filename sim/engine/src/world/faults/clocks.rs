@@ -10,7 +10,7 @@ use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
     scenario::faults::{ClockShift, Jump, SetDate, Skew},
-    world::{World, trace_event::FaultText},
+    world::{World, trace_event::FaultText, workload::WorldEvent},
 };
 use iosdb_core::{NodeId, NodeSet};
 
@@ -22,7 +22,7 @@ impl Fault for Skew {
         let process = &mut world.processes[usize::from(node.0)];
         process.clock_skew_ppm = ppm;
         process.clock.set_skew(now, ppm);
-        world.reset_timer(node);
+        world.reset_timers(node);
         world.outcome.counters.count(Counter::ClocksSkewed);
         world.trace_member_fault(node, || FaultText {
             label: "clock",
@@ -77,7 +77,7 @@ impl World {
     fn jump_clock(&mut self, id: NodeId, ClockShift { backward, distance }: ClockShift) {
         let now = self.now();
         self.processes[usize::from(id.0)].clock.jump(now, backward, distance);
-        self.reset_timer(id);
+        self.reset_timers(id);
         if backward {
             self.outcome.counters.count(Counter::ClockJumpsBackward);
             return self.trace_member_fault(id, || FaultText {
@@ -102,15 +102,16 @@ impl World {
     pub(in crate::world) fn heal_clock(&mut self, id: NodeId) {
         let now = self.now();
         if self.processes[usize::from(id.0)].clock.heal(now) {
-            self.reset_timer(id);
+            self.reset_timers(id);
         }
     }
 
-    /// Reschedules a node's timer after its clock has changed.
-    fn reset_timer(&mut self, id: NodeId) {
+    /// Reschedules the timers of a member's node and gateway after its clock has changed.
+    fn reset_timers(&mut self, id: NodeId) {
         if let Some((handle, _)) = self.processes[usize::from(id.0)].timer.take() {
             self.queue.cancel(handle);
             self.schedule_node_timer(id);
         }
+        self.notify_workloads(WorldEvent::MemberClockChanged(id));
     }
 }
