@@ -19,7 +19,7 @@ spec:
       - action: Ignore
         onPodConditions:
           - { type: DisruptionTarget, status: "True" }
-      # A seed has failed (1), or the merge has given up on missing seeds (3). A retry would only repeat that.
+      # A seed has failed (1), or seeds are undecided or missing from the merge (3). A retry would only repeat that.
       - action: FailIndex
         onExitCodes: { containerName: sim, operator: In, values: [1, 3] }
       # An option is wrong, or the volume is unusable.

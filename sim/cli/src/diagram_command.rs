@@ -1,6 +1,7 @@
 //! `sim diagram`: draws the run of a scenario as an HTML page.
 
 use crate::{
+    overview::UNDECIDED,
     source::{PeriodArgs, SeedArgs},
     workloads,
 };
@@ -46,6 +47,7 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
     std::fs::write(&path, html(&diagram)).map_err(|error| format!("cannot write {output}: {error}"))?;
     let verdict = match diagram.verdict.oracle {
         Some(oracle) => format!("VIOLATION of {oracle}: {}", diagram.verdict.text),
+        None if diagram.verdict.is_undecided => UNDECIDED.to_string(),
         None => {
             let ineffective_line = diagram.lines.iter().find_map(|line| Some((line.number, line.no_effect?)));
             ineffective_line

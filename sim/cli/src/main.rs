@@ -45,6 +45,7 @@ use iosdb_sim::{
 };
 use merge_command::MergeArgs;
 use mutants_command::MutantsArgs;
+use overview::UNDECIDED;
 use report::{Summary, Verdict};
 use run_command::RunArgs;
 use shrink_command::ShrinkArgs;
@@ -246,13 +247,9 @@ fn progress_bar(total: u64) -> ProgressBar {
     ProgressBar::new(total).with_style(style.expect("the template is valid"))
 }
 
-/// The exit code of a run that has met its expectation. Prints the reason if that is not 0.
-fn exit_code_of_passed_run(outcome: &Outcome) -> u8 {
-    if outcome.violation.is_some() || outcome.counters.get(Counter::Undecided) == 0 {
-        return EXIT_OK;
-    }
-    print("  but the checker could not decide whether the history is linearizable\n");
-    EXIT_INCOMPLETE
+/// The exit code of a run that does not contradict its scenario's `expect` line.
+fn exit_code_of_expected_outcome(outcome: &Outcome) -> u8 {
+    if outcome.is_undecided() { EXIT_INCOMPLETE } else { EXIT_OK }
 }
 
 /// Reads and parses a scenario file.
@@ -282,7 +279,11 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
         let outcome = run_catching_panics(&mut |scenario| world.run(scenario), &scenario);
         let ineffective_line = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
         let mismatch = expectation_mismatch(&scenario, &outcome).or_else(ineffective_line);
-        let verdict = mismatch.clone().unwrap_or_else(|| format!("as expected, {}", scenario.expect));
+        let verdict = match &mismatch {
+            Some(mismatch) => mismatch.clone(),
+            None if outcome.is_undecided() => UNDECIDED.to_owned(),
+            None => format!("as expected, {}", scenario.expect),
+        };
         print(&format!("{name}: {verdict} ({} events, digest {:016x})\n", outcome.events, outcome.digest));
         world.rehearsal().iter().for_each(|line| print(&format!("  {line}\n")));
         if let (Some(violation), None) = (&outcome.violation, &mismatch) {
@@ -296,8 +297,8 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
         if mismatch.is_some() {
             print("  to see what happened, run `sim explain` with the same arguments\n");
             code = EXIT_VIOLATION;
-        } else if exit_code_of_passed_run(&outcome) == EXIT_INCOMPLETE && code == EXIT_OK {
-            code = EXIT_INCOMPLETE;
+        } else if code == EXIT_OK {
+            code = exit_code_of_expected_outcome(&outcome);
         }
     }
     Ok(code)
@@ -349,7 +350,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
     };
     let ineffective_line = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
     let Some(mismatch) = expectation_mismatch(&scenario, &outcome).or_else(ineffective_line) else {
-        return Ok(EXIT_OK);
+        return Ok(exit_code_of_expected_outcome(&outcome));
     };
     if outcome.violation.is_none() {
         print(&format!("\nThe run does not match the scenario file: {mismatch}\n"));

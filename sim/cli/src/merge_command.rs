@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Args)]
 #[command(
     after_help = "Exit codes: 0 every seed has run and passed; 1 a seed has failed; 2 a file is not a report, or \
-                        the reports belong to different sweeps; 3 seeds are missing."
+                        the reports belong to different sweeps; 3 seeds are missing or undecided."
 )]
 pub struct MergeArgs {
     /// The JSON reports to read. A directory stands for all its files that end in .json

@@ -2,6 +2,9 @@
 
 use iosdb_sim::{Counter, Oracle, Outcome, Scenario, internals::CounterKind};
 
+/// The verdict on a run that has neither passed nor failed.
+pub const UNDECIDED: &str = "UNDECIDED: the checker could not decide whether the history is linearizable";
+
 /// A group of counters that are added up, with the singular and plural label for the sum.
 type CounterGroup = (&'static [Counter], &'static str, &'static str);
 
@@ -69,10 +72,7 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
     );
     text += &describe_activity(&|counter| outcome.counters.get(counter), outcome.operations);
     text += &section("checked", &describe_checks(outcome));
-    let verdict = outcome
-        .violation
-        .as_ref()
-        .map_or("ok".to_owned(), |violation| format!("VIOLATION of {}", violation.to_readable()));
+    let verdict = describe_run_verdict(outcome);
     text += &section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
     let last_hint = match outcome.violation {
         Some(_) => (format!("sim shrink {arguments}"), "reduces the run to a minimal failing scenario"),
@@ -85,6 +85,14 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
     ];
     let width = next.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
     text + &section("next", &next.map(|(command, effect)| format!("{command:<width$}  # {effect}")))
+}
+
+pub fn describe_run_verdict(outcome: &Outcome) -> String {
+    match &outcome.violation {
+        Some(violation) => format!("VIOLATION of {}", violation.to_readable()),
+        None if outcome.is_undecided() => UNDECIDED.to_owned(),
+        None => "ok".to_owned(),
+    }
 }
 
 fn section(title: &str, rows: &[String]) -> String {

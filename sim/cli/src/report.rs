@@ -1,6 +1,10 @@
 //! Reports: of a single run as text, and of a campaign (the combined runs of a sweep) as text and JSON.
 
-use crate::{EXIT_INCOMPLETE, EXIT_OK, EXIT_VIOLATION, overview::describe_activity, seed_set::SeedSet};
+use crate::{
+    EXIT_INCOMPLETE, EXIT_OK, EXIT_VIOLATION,
+    overview::{describe_activity, describe_run_verdict},
+    seed_set::SeedSet,
+};
 use iosdb_sim::{
     Counter, Oracle, Outcome, Scenario,
     internals::{
@@ -10,7 +14,7 @@ use iosdb_sim::{
 };
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::{self, Write},
     fs::File,
     io::BufReader,
@@ -46,10 +50,7 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
     write_counts(&mut text, outcome, false).expect("writing to a string cannot fail");
     let coverage_points: Vec<String> = outcome.coverage.names().filter(|name| !name.contains('=')).collect();
     text += &format!("reaches {}\n", coverage_points.join(" "));
-    let verdict = match &outcome.violation {
-        None => "ok".to_string(),
-        Some(violation) => format!("VIOLATION of {}", violation.to_readable()),
-    };
+    let verdict = describe_run_verdict(outcome);
     write!(
         text,
         "verdict {verdict}\n        {} events, {} operations, {} checks, {} of simulated time, digest {:016x}\n",
@@ -148,7 +149,7 @@ pub enum Verdict {
     Ok,
     /// At least one seed has failed.
     Violation,
-    /// No seed has failed, but some have not run, or the checker could decide none of the histories.
+    /// No seed has failed, but some have not run, or the checker could not decide a history.
     #[default]
     Incomplete,
     /// No seed has failed, but the runs never did what the scenario file or the options describe.
@@ -190,6 +191,9 @@ pub struct Summary {
     pub operations: u64,
     /// Failed runs, sorted by seed.
     pub violations: Vec<ViolationRecord>,
+    /// The seeds whose history the checker could not decide.
+    #[serde(default)]
+    pub undecided_seeds: BTreeSet<u64>,
     /// Counts by name: every [`Counter`], `sent_KIND` for the messages of each kind, `check_ORACLE` for the checks by
     /// each oracle, and `runs_check_ORACLE` for the runs in which that oracle checked something. The oracle
     /// `refinement` adds `action_NAME` for each action of the proved model. It also adds `outside_REASON`, which counts
@@ -276,6 +280,7 @@ impl Summary {
             clusters: campaign.runs,
             events: campaign.events,
             operations: campaign.operations,
+            undecided_seeds: campaign.undecided_seeds.clone(),
             counters: counters.chain(sent).chain(checks).chain(checked_runs).chain(steps).chain(outside).collect(),
             marks: campaign.coverage.iter().chain(campaign.pairs.iter()).collect(),
             failovers: campaign.failovers.clone(),
@@ -401,6 +406,7 @@ impl Summary {
         self.clusters = self.clusters.saturating_add(other.clusters);
         self.events = self.events.saturating_add(other.events);
         self.operations = self.operations.saturating_add(other.operations);
+        self.undecided_seeds.extend(&other.undecided_seeds);
         self.failovers.merge(&other.failovers);
         for (own_counts, other_counts) in [(&mut self.counters, &other.counters), (&mut self.marks, &other.marks)] {
             for (name, count) in other_counts {
@@ -421,7 +427,7 @@ impl Summary {
             Verdict::Incomplete
         } else if self.ineffective_scenario().is_some() {
             Verdict::Ineffective
-        } else if self.count(Counter::Undecided.name()) >= self.clusters {
+        } else if self.count(Counter::Undecided.name()) > 0 {
             Verdict::Incomplete
         } else {
             Verdict::Ok
@@ -507,6 +513,10 @@ impl Summary {
         let undecided = self.count(Counter::Undecided.name());
         if undecided > 0 {
             lines.push(format!("in {undecided} of {runs} runs, the checker could not decide linearizability"));
+        }
+        if !self.undecided_seeds.is_empty() {
+            let seeds = shorten(self.undecided_seeds.iter().map(u64::to_string).collect());
+            lines.push(format!("undecided seeds: {}", seeds.join(", ")));
         }
         lines.join("\n        ")
     }
@@ -711,6 +721,8 @@ mod tests {
         },
     };
 
+    const UNDECIDED_SEED: u64 = 191;
+
     /// A runner that returns `fake_outcome` instead of simulating anything.
     struct FakeRunner;
 
@@ -735,13 +747,14 @@ mod tests {
     fn fake_outcome(scenario: &Scenario) -> Outcome {
         let mut outcome = Outcome { events: 10, operations: 2, digest: scenario.seed, ..Outcome::default() };
         outcome.counters.count(Counter::Pauses);
+        outcome.counters.add(Counter::Undecided, u64::from(scenario.seed == UNDECIDED_SEED));
         outcome.checks.count(Oracle::Commit);
         outcome
     }
 
-    fn summary() -> Summary {
+    fn summary_of(seeds: Range<u64>) -> Summary {
         let shard = Shard::ALL_SEEDS;
-        let sweep = Sweep { source: iosdb_sim::internals::Profile::Calm.into(), seeds: 0..9, shard, jobs: 1 };
+        let sweep = Sweep { source: iosdb_sim::internals::Profile::Calm.into(), seeds, shard, jobs: 1 };
         let campaign = sweep.run(&|| FakeRunner, &|| false, &|_| {});
         let mut summary = Summary::empty(&sweep, "test".into(), "calm");
         summary.add_results(&Summary::of_results(&campaign));
@@ -752,19 +765,31 @@ mod tests {
     }
 
     #[test]
-    fn a_sweep_is_incomplete_only_if_none_of_its_histories_was_decided() {
-        for (undecided, verdict) in [(8, Verdict::Ok), (9, Verdict::Incomplete)] {
-            let mut summary = summary();
-            summary.counters.insert("undecided".into(), undecided);
-            summary.update_derived_fields();
-            assert_eq!(summary.verdict, verdict);
-            assert!(summary.text(false).contains(&format!("in {undecided} of 9 runs, the checker could not decide")));
+    fn a_sweep_with_an_undecided_run_is_incomplete_and_names_the_seed() {
+        let summary = summary_of(190..199);
+        assert_eq!(summary.verdict.exit_code(), EXIT_INCOMPLETE);
+        let text = summary.text(false);
+        for part in ["verdict INCOMPLETE", "in 1 of 9 runs, the checker could not decide", "undecided seeds: 191\n"] {
+            assert!(text.contains(part), "{text}");
+        }
+        let value: serde_json::Value = serde_json::from_str(&summary.json()).unwrap();
+        assert_eq!(value["verdict"], "incomplete");
+        assert_eq!(value["undecided_seeds"], serde_json::json!([191]));
+    }
+
+    #[test]
+    fn no_report_of_an_undecided_run_says_ok() {
+        let scenario = Scenario { seed: UNDECIDED_SEED, ..Scenario::default() };
+        let outcome = fake_outcome(&scenario);
+        assert_eq!(crate::exit_code_of_expected_outcome(&outcome), EXIT_INCOMPLETE);
+        for text in [run("name", &scenario, &outcome), crate::overview::overview("name", &scenario, &outcome, "", "")] {
+            assert!(text.contains("verdict UNDECIDED"), "{text}");
         }
     }
 
     #[test]
     fn json_round_trips_with_stable_keys() {
-        let summary = summary();
+        let summary = summary_of(0..9);
         let json = serde_json::to_string(&summary).unwrap();
         assert_eq!(serde_json::from_str::<Summary>(&json).unwrap(), summary);
         let value: serde_json::Value = serde_json::from_str(&json).unwrap();
@@ -773,7 +798,7 @@ mod tests {
         assert_eq!(
             keys.join(" "),
             "build clusters counters covered digest events events_per_s failovers marks operations profile refinement \
-             scenario seeds shard verdict violations wall_s"
+             scenario seeds shard undecided_seeds verdict violations wall_s"
         );
         assert_eq!(value["verdict"], "ok");
         assert_eq!(value["covered"], serde_json::json!([{"shard": 0, "start": 0, "end": 9}]));

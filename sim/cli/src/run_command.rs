@@ -1,7 +1,7 @@
 //! `sim --seed N` and `sim --seeds A..B`: runs one seed and reports on it, or runs a sweep of many seeds.
 
 use crate::{
-    EXIT_SIGNAL_BASE, EXIT_VIOLATION, exit_code_of_passed_run,
+    EXIT_SIGNAL_BASE, EXIT_VIOLATION, exit_code_of_expected_outcome,
     failing::{DEFAULT_DIR, Failure, FailureSaver, quote, save_shrunk},
     overview::overview,
     print, profile, read, report,
@@ -167,9 +167,9 @@ fn run_one_seed(args: &RunArgs, seed: u64) -> Result<u8, String> {
         if let Some(error) = &error {
             print(&format!("{error}\n"));
         }
-        return Ok(if error.is_none() { exit_code_of_passed_run(&outcome) } else { EXIT_VIOLATION });
+        return Ok(if error.is_none() { exit_code_of_expected_outcome(&outcome) } else { EXIT_VIOLATION });
     }
-    let Some(violation) = outcome.violation.clone() else { return Ok(exit_code_of_passed_run(&outcome)) };
+    let Some(violation) = outcome.violation.clone() else { return Ok(exit_code_of_expected_outcome(&outcome)) };
     save_and_shrink(&args.failure_saver(), &failure(seed, scenario, violation))?;
     Ok(EXIT_VIOLATION)
 }

@@ -127,6 +127,7 @@ fn every_committed_scenario_is_valid_and_those_of_the_gallery_pass() {
             continue;
         }
         let outcome = new_world().run(&scenario);
+        assert!(!outcome.is_undecided(), "{name} is undecided");
         let mismatch = expectation_mismatch(&scenario, &outcome);
         mismatches.extend(
             mismatch

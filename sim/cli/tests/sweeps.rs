@@ -160,6 +160,22 @@ fn a_merge_succeeds_only_with_every_seed_of_one_sweep() {
 }
 
 #[test]
+fn one_undecided_seed_makes_the_whole_sweep_incomplete() {
+    let sandbox = Sandbox::new();
+    let sweep = "--scenario good.ios --seeds 5..12";
+    sandbox.sweep("0.json", &format!("{sweep} --shard 0/2"));
+    // A correct cluster has no undecided run, so the report is edited.
+    let mut report = sandbox.sweep("1.json", &format!("{sweep} --shard 1/2"));
+    report["counters"]["undecided"] = 1.into();
+    report["undecided_seeds"] = json!([8]);
+    sandbox.write("1.json", &report.to_string());
+    let merged: Value = serde_json::from_str(&sandbox.expect("merge .", 3, "undecided seeds: 8\n")).unwrap();
+    assert_eq!(merged["verdict"], "incomplete");
+    assert_eq!(merged["undecided_seeds"], json!([8]));
+    sandbox.expect(&format!("{sweep} --shard 1/2 --resume 1.json"), 3, "undecided seeds: 8\n");
+}
+
+#[test]
 fn only_a_divided_sweep_mentions_its_shard() {
     let sandbox = Sandbox::new();
     let whole = sandbox.expect("--scenario good.ios --seeds 0..2", 0, "verdict ok");

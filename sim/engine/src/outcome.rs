@@ -46,7 +46,7 @@ macro_rules! counters {
 
             /// Whether a sweep should make this counter nonzero. False for counters that should stay zero.
             pub fn should_occur(self) -> bool {
-                !matches!(self, Counter::Invalid | Counter::Undecided)
+                !matches!(self, Counter::Invalid | Counter::Reordered | Counter::Undecided)
             }
 
             /// The description of the counter, which is taken from its doc comment.
@@ -332,7 +332,9 @@ counters! {
     Invalid: Client = "invalid",
     /// Histories that the checker has ordered by a search, without the order of the log and without revisions.
     Searched: Client = "histories_searched",
-    /// Histories that the checker could not decide.
+    /// Histories that are linearizable, but not in the order of the log.
+    Reordered: Client = "histories_reordered",
+    /// Histories that the order of the log does not explain, and that the checker could not decide.
     Undecided: Client = "undecided",
 }
 
@@ -464,6 +466,13 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// Whether the run has neither passed nor failed, because the checker could not decide whether its history is
+    /// linearizable. A [`Simulation`](crate::Simulation) has no such runs, because it accepts only the order of the
+    /// log.
+    pub fn is_undecided(&self) -> bool {
+        self.violation.is_none() && self.counters.get(Counter::Undecided) > 0
+    }
+
     /// The value of the counter with this name. For the name of a coverage goal, it is 1 if the run has reached that
     /// goal. Otherwise, and for an unknown name, it is 0.
     pub fn count_of(&self, name: &str) -> u64 {

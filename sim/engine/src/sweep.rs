@@ -15,6 +15,7 @@ use crate::{
     world::{determinism, workload::Registry},
 };
 use std::{
+    collections::BTreeSet,
     io::{self, Write},
     ops::Range,
     sync::{
@@ -101,6 +102,8 @@ pub struct Campaign {
     pub digest: u64,
     /// Failed runs, sorted by seed.
     pub failures: Vec<FailedRun>,
+    /// The seeds of the runs that are [undecided](Outcome::is_undecided).
+    pub undecided_seeds: BTreeSet<u64>,
     /// Whether every requested seed was run.
     pub is_complete: bool,
 }
@@ -131,6 +134,9 @@ impl Campaign {
         self.runs += 1;
         let has_idle_line = outcome.fired.contains(&false) || outcome.overrides_used.contains(&false);
         self.runs_with_idle_lines += u64::from(has_idle_line && outcome.violation.is_none());
+        if outcome.is_undecided() {
+            self.undecided_seeds.insert(seed);
+        }
         self.events += outcome.events;
         self.operations += outcome.operations;
         self.counters.merge(&outcome.counters);
@@ -159,6 +165,7 @@ impl Campaign {
         self.failovers.merge(&other.failovers);
         self.digest = self.digest.wrapping_add(other.digest);
         self.failures.extend(other.failures);
+        self.undecided_seeds.extend(other.undecided_seeds);
     }
 }
 

@@ -41,6 +41,9 @@ pub fn scenario_files(root: &Path) -> Result<BTreeMap<String, PathBuf>, String> 
 /// The reason why the scenario does not pass in this process, which has no mutant. `None` if it passes.
 fn problem_without_bug(scenario: &Scenario) -> Option<String> {
     let outcome = run_catching_panics(&mut workloads::run, scenario);
+    if outcome.is_undecided() {
+        return Some(crate::overview::UNDECIDED.to_owned());
+    }
     expectation_mismatch(scenario, &outcome).or_else(|| first_ineffective_line(scenario, &outcome))
 }
 

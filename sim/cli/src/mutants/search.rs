@@ -155,6 +155,9 @@ impl MutantSimulator<'_> {
             None if summary.clusters < seeds.end - seeds.start => {
                 Err(format!("seeds {range} were interrupted after {} runs", summary.clusters))
             }
+            None if self.spec.harmless && !summary.undecided_seeds.is_empty() => {
+                Err(format!("seeds {range} have not passed: {}", summary.describe_verdict()))
+            }
             _ => Ok((summary, seconds)),
         }
     }

@@ -112,6 +112,7 @@ impl Builder {
                 scenario: text.to_string(),
                 verdict: Verdict {
                     ok: true,
+                    is_undecided: false,
                     text: String::new(),
                     oracle: None,
                     time: None,
@@ -614,9 +615,15 @@ impl Builder {
 
 fn verdict(scenario: &Scenario, outcome: &Outcome) -> Verdict {
     let violation = outcome.violation.as_ref();
+    let text = match violation {
+        Some(violation) => readable_violation(&violation.text),
+        None if outcome.is_undecided() => "undecided whether the history is linearizable".to_string(),
+        None => "all checks passed".to_string(),
+    };
     Verdict {
         ok: violation.is_none(),
-        text: violation.map_or("all checks passed".to_string(), |violation| readable_violation(&violation.text)),
+        is_undecided: outcome.is_undecided(),
+        text,
         oracle: violation.map(|violation| violation.oracle.name()),
         time: violation.map(|violation| violation.time.0),
         expected: expectation_mismatch(scenario, outcome),

@@ -67,6 +67,8 @@ pub struct ScenarioLine {
 pub struct Verdict {
     /// True if there is no violation.
     pub ok: bool,
+    /// Whether the checker could not decide whether the history is linearizable.
+    pub is_undecided: bool,
     pub text: String,
     /// The violated oracle.
     pub oracle: Option<&'static str>,

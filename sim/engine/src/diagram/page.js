@@ -1243,10 +1243,11 @@ function checkbox(parent, text, on, change, swatch) {
 }
 
 function setUp() {
-  document.title = `${given.name}: ${data.verdict.ok ? "ok" : "violated " + data.verdict.oracle}`;
+  const withoutViolation = data.verdict.is_undecided ? "undecided" : "ok";
+  document.title = `${given.name}: ${data.verdict.ok ? withoutViolation : "violated " + data.verdict.oracle}`;
   const verdict = byId("verdict");
-  verdict.textContent = data.verdict.ok ? "all checks passed" : "violated: " + data.verdict.oracle;
-  verdict.className = "chip " + (data.verdict.ok ? "ok" : "bad");
+  verdict.textContent = data.verdict.ok ? data.verdict.text : "violated: " + data.verdict.oracle;
+  verdict.className = "chip " + (data.verdict.ok && !data.verdict.is_undecided ? "ok" : "bad");
   const idle = data.is_generated ? 0 : data.lines.filter((line) => line.no_effect).length;
   if (data.verdict.ok && idle) verdict.append(`, but ${idle === 1 ? "a line has" : idle + " lines have"} no effect`);
   const count = (ending) => data.overview.periods.reduce((sum, period) => sum + period.ends[ending], 0);

@@ -168,6 +168,9 @@ fn verdict(outcome: &Outcome) -> String {
         Some(violation) => {
             (violation.time, format!("VIOLATION of {}: {}", violation.oracle, readable_violation(&violation.text)))
         }
+        None if outcome.is_undecided() => {
+            (outcome.end_time, "UNDECIDED: the checker could not decide whether the history is linearizable.".into())
+        }
         None => (outcome.end_time, "The run ends. No property was violated.".into()),
     };
     lines(&[Sentence { at: time.0, text, is_summary: false }])
