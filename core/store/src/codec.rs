@@ -71,7 +71,8 @@ impl<'a> Cursor<'a> {
 
 /// Appends the length of `bytes`, and then `bytes`.
 pub fn push_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    let length = u32::try_from(bytes.len()).expect("keys, values and requests are bounded far below 4 GiB");
+    // A client encodes a request before it checks the size, so it must get as far as rejecting one of 4 GiB.
+    let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     // A few short fields usually follow, so reserve capacity for them too. Otherwise `out` would be reallocated for
     // those fields, which would copy `bytes` a second time.
     out.reserve(size_of::<u32>() + bytes.len() + 4 * size_of::<u64>());

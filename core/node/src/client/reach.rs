@@ -60,7 +60,8 @@ impl Client {
         if let Some(other) = self.links.find_active_endpoint(|other| !self.links.state(other).is_pending()) {
             return self.move_to(context, other, false);
         }
-        self.race = Some(ConnectRace { other_endpoint_rounds: race.other_endpoint_rounds + 1, ..new_race });
+        self.race =
+            Some(ConnectRace { other_endpoint_rounds: race.other_endpoint_rounds.saturating_add(1), ..new_race });
         for other in self.links.unconnected_endpoints() {
             self.connect(context, other);
         }

@@ -451,7 +451,7 @@ impl Client {
         }
         let (doublings, leader) = match rejection {
             Rejection::NotLeader { leader } | Rejection::Deposed { leader } => {
-                operation.not_leader_rejections += 1;
+                operation.not_leader_rejections = operation.not_leader_rejections.saturating_add(1);
                 let rejections = operation.not_leader_rejections;
                 (
                     rejections.min(NO_LEADER_DOUBLINGS).max(rejections.saturating_sub(NO_LEADER_PLATEAU_REJECTIONS)),

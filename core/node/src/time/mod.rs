@@ -65,17 +65,17 @@ impl Nanos {
 
     #[inline]
     pub const fn micros(micros: u64) -> Nanos {
-        Nanos(micros * 1_000)
+        Nanos(micros.saturating_mul(1_000))
     }
 
     #[inline]
     pub const fn millis(millis: u64) -> Nanos {
-        Nanos(millis * 1_000_000)
+        Nanos(millis.saturating_mul(1_000_000))
     }
 
     #[inline]
     pub const fn secs(secs: u64) -> Nanos {
-        Nanos(secs * 1_000_000_000)
+        Nanos(secs.saturating_mul(1_000_000_000))
     }
 
     /// This duration multiplied by `factor`, saturating.
@@ -172,6 +172,11 @@ impl FromStr for Nanos {
 mod tests {
     use super::*;
     use alloc::string::ToString;
+
+    #[test]
+    fn a_duration_that_is_too_long_to_represent_lasts_forever() {
+        assert_eq!([Nanos::micros, Nanos::millis, Nanos::secs].map(|unit| unit(u64::MAX / 2)), [Nanos::FOREVER; 3]);
+    }
 
     #[test]
     fn a_duration_prints_in_the_largest_whole_unit_and_parses_back() {

@@ -138,7 +138,7 @@ impl InFlightProposal {
             targets.difference(accepted).iter().for_each(|late| latency.suspect(late, context.now, &member.options));
         }
         self.sent = context.now;
-        self.retransmissions += 1;
+        self.retransmissions = self.retransmissions.saturating_add(1);
         context.emit_event(NodeEvent::Retransmitted { index });
         let accept = Accept { view, index, batch, commit_index, coordinator: self.coordinator };
         context.send(member.other_members().difference(accepted), accept.retransmission(self.retransmissions));
