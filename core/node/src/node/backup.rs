@@ -35,7 +35,7 @@ use crate::{
     options::SNAPSHOT_BLOCK_MAX,
     service::{
         Machine, Service, hash_words,
-        snapshot::{SNAPSHOT_COUNTER_MAX, Snapshotter},
+        snapshot::{RESTORED_COUNTER_LIMIT, Snapshotter},
     },
 };
 
@@ -81,7 +81,7 @@ impl<S: Service> Restoration<S> {
         random: u64,
     ) -> Option<Self> {
         let [_, highest_number] = machine.origin().to_words();
-        if machine.applied().0.max(highest_number) >= SNAPSHOT_COUNTER_MAX / 2 {
+        if machine.applied().0.max(highest_number) >= RESTORED_COUNTER_LIMIT {
             return None;
         }
         let backup_hash = hash_words([machine.applied().0, machine.state_hash()]);

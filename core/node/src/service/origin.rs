@@ -1,7 +1,10 @@
 //! The origin of a state: empty, or a [backup](crate::node::backup). A restored cluster derives its revisions and ids
 //! from the clock.
 
-use super::{hash_words, snapshot::SNAPSHOT_COUNTER_MAX};
+use super::{
+    hash_words,
+    snapshot::{RESTORED_COUNTER_LIMIT, SNAPSHOT_COUNTER_MAX},
+};
 use crate::{
     batch::StartEntry,
     configuration::feature_level::FIRST_FEATURE_LEVEL,
@@ -168,7 +171,7 @@ impl Origin {
     /// values.
     pub(crate) fn from_words([index, number]: [u64; 2], applied: Index) -> Option<Self> {
         match Index(index) {
-            Index::ZERO => (number < SNAPSHOT_COUNTER_MAX / 2).then_some(Origin::Waiting { highest: number }),
+            Index::ZERO => (number < RESTORED_COUNTER_LIMIT).then_some(Origin::Waiting { highest: number }),
             index => {
                 (index <= applied && number <= SNAPSHOT_COUNTER_MAX).then_some(Origin::Started { index, first: number })
             }

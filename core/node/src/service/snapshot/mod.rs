@@ -33,6 +33,9 @@ use serde::{Deserialize, Serialize};
 /// The highest counter value accepted from a snapshot. No cluster reaches this value, and a counter that starts at it
 /// cannot overflow in practice.
 pub const SNAPSHOT_COUNTER_MAX: u64 = u64::MAX / 2;
+/// A backup can be restored if its counters are below this limit, which leaves the restored cluster room to count on.
+/// Clients can raise a revision to 2^62, so the limit must be well above that.
+pub(crate) const RESTORED_COUNTER_LIMIT: u64 = SNAPSHOT_COUNTER_MAX / 4 * 3;
 /// Maximum bytes of one part. The largest parts hold a key with its value, or a session's cached reply.
 pub const SNAPSHOT_PART_MAX: usize = 64 << 20;
 

@@ -90,8 +90,8 @@ fn snapshot_with_overflowing_counter_is_rejected() {
     assert_eq!(restore(head(7, 0), &[session(7, u64::MAX)]), Ok(()), "a client may acknowledge any number");
     assert_eq!(restore(head(7, 0), &[session(8, 0)]), Err(SnapshotError), "registered after the snapshot");
     for (index, number, is_valid) in [
-        (0, SNAPSHOT_COUNTER_MAX / 2 - 1, true),
-        (0, SNAPSHOT_COUNTER_MAX / 2, false),
+        (0, RESTORED_COUNTER_LIMIT - 1, true),
+        (0, RESTORED_COUNTER_LIMIT, false),
         (7, SNAPSHOT_COUNTER_MAX, true),
         (7, SNAPSHOT_COUNTER_MAX + 1, false),
         (8, 1, false),

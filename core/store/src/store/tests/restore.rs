@@ -1,6 +1,9 @@
 //! Tests of restoring a store: the new values of its counters, what happens to leases, and what a backup contains.
 
-use crate::{BackupFilter, Keys, Operation, Store, request::encode};
+use crate::{
+    BackupFilter, Keys, Operation, Store,
+    request::{RAISED_REVISION_MAX, encode},
+};
 use alloc::{collections::BTreeSet, vec, vec::Vec};
 use core::slice;
 use iosdb_core::{
@@ -8,7 +11,7 @@ use iosdb_core::{
     NEWEST_FEATURE_LEVEL, Nanos, Node, NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Time,
     Timestamp,
     backup::*,
-    service::{CommandResult, Machine, Restorer, Snapshotter, Timed, Watchable},
+    service::{CommandResult, Machine, Restorer, SNAPSHOT_COUNTER_MAX, Snapshotter, Timed, Watchable},
 };
 
 /// A Unix time in 2026.
@@ -100,10 +103,17 @@ fn restored_members_have_equal_state_before_the_start_batch() {
         hashes.insert(status.state_hash);
     }
     assert_eq!(hashes.len(), 1);
+}
 
-    let mut near_overflow = state(LeaseId(7));
-    run(&mut near_overflow, &[Operation::RaiseRevision { revision: Revision(1 << 62) }]);
-    assert!(Restoration::new(NodeId(0), &configuration, near_overflow, RestoredLeases::Keep, 1).is_none());
+#[test]
+fn a_backup_can_be_restored_however_far_a_client_has_raised_the_revision() {
+    let restore = |state| Restoration::new(NodeId(0), &configuration(), state, RestoredLeases::Keep, 1);
+    let mut raised = state(LeaseId(7));
+    run(&mut raised, &[Operation::RaiseRevision { revision: RAISED_REVISION_MAX }, Operation::put(b"c", b"3")]);
+    assert!(restore(raised).is_some());
+
+    let near_overflow = Store { revision: Revision(SNAPSHOT_COUNTER_MAX - 1), ..Store::default() };
+    assert!(restore(Machine::new(near_overflow, Nanos::secs(60))).is_none());
 }
 
 #[test]
