@@ -132,7 +132,7 @@ pub struct Durations {
     pub clock_comparison: Nanos,
     /// How long a member without a leader keeps trusting its local copy of the permissions.
     pub local_rights: Nanos,
-    /// A snapshot in memory that no client has read for this long is freed.
+    /// A snapshot in memory that no client has asked for or downloaded for this long is freed.
     pub idle_snapshot: Nanos,
     /// The initial time that a leader with a less preferred role waits before it hands leadership over to a member that
     /// has recently lost it.

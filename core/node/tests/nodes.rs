@@ -7,6 +7,7 @@ mod capacities;
 mod changes;
 mod clocks;
 mod divergence;
+mod downloads;
 mod false_peers;
 mod fixture;
 mod forwarding;

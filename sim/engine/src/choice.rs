@@ -81,6 +81,8 @@ pub enum Stream {
     WallClock = 82,
     /// The memory with which a member starts.
     Capacity,
+    /// The pauses of a client that downloads a snapshot.
+    Download,
     /// The local options with which a member starts.
     Options = 96,
 }

@@ -24,6 +24,9 @@
 //! One write and one sync store [several](crate::flow_control::pipeline) blocks at once, so that concurrent group
 //! commits still complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
 //!
+//! The caller may *hold* a snapshot that a client is downloading. Its file then stays readable after it has been
+//! replaced, until the caller releases it.
+//!
 //! A corrupt snapshot is replaced by a new one. If the state has not changed, the new one overwrites the same file, so
 //! the member has no snapshot until the new one is complete. Because of this risk, a single read error, which may be
 //! transient, does not count as corruption.
@@ -165,12 +168,21 @@ impl SnapshotBuilder {
     }
 }
 
+/// A snapshot whose file stays until the caller releases it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct HeldSnapshot {
+    meta: SnapshotMeta,
+    /// Whether a newer snapshot is valid, so that nothing else needs the file.
+    is_replaced: bool,
+}
+
 /// The journal's bookkeeping for snapshots and obsolete files.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Snapshots {
     /// The valid snapshot, unless it is corrupt.
     pub(super) current: Option<SnapshotMeta>,
     pub(super) builder: Option<SnapshotBuilder>,
+    held: Vec<HeldSnapshot>,
     /// Holds a snapshot that has just become valid, until the caller takes it.
     pub(super) finalized: Option<SnapshotMeta>,
     /// Set when an unfinished snapshot is abandoned because the disk is full or faulty, and cleared when the caller has
@@ -353,6 +365,7 @@ impl Journal {
         self.snapshots.to_remove.extend(self.snapshots.newer_leftovers.drain(..));
         // The new file replaces a leftover of the same name.
         self.snapshots.to_remove.retain(|to_remove| *to_remove != create.file());
+        self.snapshots.held.retain(|held| file_of(&held.meta) != create.file());
         out.push(Output::Disk { op, action: create });
         self.snapshots.builder = Some(builder);
         self.remove_obsolete_files(out);
@@ -468,7 +481,10 @@ impl Journal {
             self.snapshots.read_errors.clear();
             self.scrub.forget_snapshots();
             self.locations.forget_up_to(builder.meta.index);
-            self.snapshots.to_remove.extend(builder.replaced_file);
+            match self.snapshots.held.iter_mut().find(|held| Some(file_of(&held.meta)) == builder.replaced_file) {
+                Some(held) => held.is_replaced = true,
+                None => self.snapshots.to_remove.extend(builder.replaced_file),
+            }
         }
         if let Some(meta) = self.snapshots.current.filter(|_| self.is_ready()) {
             self.drop_segments(meta.index);
@@ -511,7 +527,7 @@ impl Journal {
         let segments = self.manifest.iter().map(|entry| entry.number).chain(snapshots.spares.iter().copied());
         let known: Vec<FileId> = (segments.chain(self.creation.as_ref().and_then(|creation| creation.old)))
             .map(FileId::Segment)
-            .chain(stored.snapshot.iter().chain(self.partial_snapshot()).map(file_of))
+            .chain(stored.snapshot.iter().chain(self.partial_snapshot()).chain(self.held_snapshots()).map(file_of))
             .chain(snapshots.builder.as_ref().and_then(|builder| builder.replaced_file))
             .chain(snapshots.to_remove.iter().chain(&snapshots.newer_leftovers).copied())
             .chain(snapshots.obsolete_ops.iter().map(|(_, file)| *file))
@@ -530,12 +546,63 @@ impl Journal {
         audit::require(!may_remove || snapshots.to_remove.is_empty(), "an obsolete file is not being removed")
     }
 
+    // ---- Holding.
+
+    /// Keeps the file of the valid snapshot `meta` until [`Journal::release_snapshot`].
+    pub(crate) fn hold_snapshot(&mut self, meta: SnapshotMeta) {
+        if !self.held_snapshots().any(|held| *held == meta) {
+            self.snapshots.held.push(HeldSnapshot { meta, is_replaced: false });
+        }
+    }
+
+    pub(crate) fn release_snapshot(&mut self, meta: &SnapshotMeta, out: &mut Vec<Output>) {
+        let released = self.snapshots.held.extract_if(.., |held| held.meta == *meta).next();
+        if released.is_some_and(|held| held.is_replaced) {
+            self.snapshots.to_remove.push_back(file_of(meta));
+            self.remove_obsolete_files(out);
+        }
+    }
+
+    pub(crate) fn held_snapshots(&self) -> impl Iterator<Item = &SnapshotMeta> {
+        self.snapshots.held.iter().map(|held| &held.meta)
+    }
+
+    /// The held snapshots whose release frees their disk space.
+    pub(crate) fn replaced_snapshots(&self) -> impl Iterator<Item = &SnapshotMeta> {
+        self.snapshots.held.iter().filter(|held| held.is_replaced).map(|held| &held.meta)
+    }
+
+    /// The disk space of all snapshots: the newest one, the one that is being written, and the replaced ones.
+    pub(crate) fn snapshot_files_bytes(&self) -> u64 {
+        let newest = self.snapshot().or(self.identity.stored.snapshot.as_ref());
+        let snapshots = newest.into_iter().chain(self.partial_snapshot()).chain(self.replaced_snapshots());
+        snapshots.map(|meta| BLOCK_BYTES as u64 + meta.length + meta.blocks() * FRAME_HEADER_BYTES as u64).sum()
+    }
+
     // ---- Reading.
+
+    /// Whether the block exists, and belongs to the valid snapshot or to a held one.
+    pub(crate) fn has_block(&self, meta: &SnapshotMeta, number: u64) -> bool {
+        self.snapshot().into_iter().chain(self.held_snapshots()).any(|stored| stored == meta) && number < meta.blocks()
+    }
 
     /// Starts to read a block of the valid snapshot. Returns false if there is no such block, or if `reads_max` reads
     /// are in progress.
     pub fn read_block(&mut self, number: u64, reads_max: usize, out: &mut Vec<Output>) -> bool {
-        let Some(meta) = self.snapshots.current.filter(|meta| number < meta.blocks()) else { return false };
+        self.snapshots.current.is_some_and(|meta| self.read_block_of(meta, number, reads_max, out))
+    }
+
+    /// Like [`Journal::read_block`], but the snapshot may also be a held one.
+    pub(crate) fn read_block_of(
+        &mut self,
+        meta: SnapshotMeta,
+        number: u64,
+        reads_max: usize,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        if !self.has_block(&meta, number) {
+            return false;
+        }
         if self.snapshots.reads.len() >= reads_max {
             Output::emit_limit_reached(out, Limit::SnapshotReads);
             return false;

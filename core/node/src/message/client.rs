@@ -152,7 +152,8 @@ pub enum Admin {
     /// take one. The node responds with [`ClientResponse::Snapshot`] at once, without waiting for the snapshot, so the
     /// client repeats the request until the snapshot exists.
     Snapshot { above: Index },
-    /// Asks for a block of the snapshot that `meta` identifies. If the node has replaced that snapshot, or the block is
+    /// Asks for a block of the snapshot that `meta` identifies. The node keeps a snapshot that it has offered on this
+    /// connection until the last block is read, unless it needs the space. If the snapshot is gone, or the block is
     /// corrupted, the response is [`ClientResponse::Snapshot`] instead of the block.
     SnapshotBlock { meta: SnapshotMeta, number: u64 },
     /// Asks this node to query all members about a topic, and to collect their replies.

@@ -2,7 +2,8 @@
 //! blocked, or because it has no disk.
 //!
 //! The node encodes one block in each loop iteration and keeps the blocks in memory. Clients copy them like the blocks
-//! of a snapshot on disk.
+//! of a snapshot on disk. The blocks stay for as long as a [download](super::downloads) is open, unless their memory is
+//! needed.
 //!
 //! If the blocks do not fit into [the memory for snapshots](super::snapshot_memory), this first pass only computes the
 //! snapshot's length and checksum. A second pass then encodes each block when the client requests it. That yields the
@@ -36,8 +37,6 @@ pub(super) struct MemorySnapshot {
     blocks: Option<Vec<Bytes>>,
     /// When a client last used the snapshot.
     used_at: Time,
-    /// Whether the last block that a client has requested is the snapshot's last block.
-    is_copied: bool,
     stage: MemorySnapshotStage,
 }
 
@@ -62,7 +61,7 @@ impl MemorySnapshot {
         matches!(self.stage, MemorySnapshotStage::Encoding(_) | MemorySnapshotStage::SecondPass { .. })
     }
 
-    /// Whether [`Node::advance_memory_snapshot`] has a block to encode or to free.
+    /// Whether [`Node::advance_memory_snapshots`] has a block to encode or to free.
     pub(super) fn has_work(&self) -> bool {
         matches!(self.stage, MemorySnapshotStage::Encoding(_) | MemorySnapshotStage::Freeing)
     }
@@ -92,25 +91,38 @@ impl<S: Service> Node<S> {
     /// Whether a snapshot is being encoded in memory. The state supports one snapshot at a time, so none is written to
     /// disk meanwhile.
     pub(super) fn is_encoding_in_memory(&self) -> bool {
-        self.memory_snapshot.as_ref().is_some_and(MemorySnapshot::is_encoding)
+        self.memory_snapshots.last().is_some_and(MemorySnapshot::is_encoding)
     }
 
     pub(super) fn memory_snapshot_covering(&self, index_min: Index) -> Option<DurableSnapshot> {
-        self.memory_snapshot.as_ref()?.offer().filter(|offer| offer.meta.index >= index_min)
+        self.memory_snapshots.iter().rev().find_map(MemorySnapshot::offer).filter(|offer| offer.meta.index >= index_min)
     }
 
-    /// Begins a snapshot of the current state. If an older snapshot exists, frees that one instead, once it is no
-    /// longer in use. The client repeats its request.
+    /// Frees the complete snapshots that nobody is downloading.
+    pub(super) fn free_unused_memory_snapshots(&mut self) {
+        for position in 0..self.memory_snapshots.len() {
+            let offer = self.memory_snapshots[position].offer();
+            if offer.is_some_and(|offer| self.downloads.last_use_of(&offer.meta).is_none()) {
+                self.end_memory_snapshot(position, MemorySnapshotStage::Freeing);
+            }
+        }
+    }
+
+    /// Begins a snapshot of the current state, as soon as older ones are no longer in the way. The client repeats its
+    /// request.
     pub(super) fn request_memory_snapshot(&mut self, out: &mut Vec<Output>) -> Result<(), Rejection> {
-        if let Some(older) = &self.memory_snapshot {
-            if matches!(older.stage, MemorySnapshotStage::OutOfMemory) {
-                self.memory_snapshot = None;
-                return Err(Rejection::Invalid(NO_MEMORY.to_string()));
-            }
-            let is_unused = self.now.since(older.used_at) >= self.config.options.election_timeout.times(2);
-            if older.offer().is_some() && (older.is_copied || is_unused) {
-                self.end_memory_snapshot(MemorySnapshotStage::Freeing);
-            }
+        if self.memory_snapshots.pop_if(|newest| matches!(newest.stage, MemorySnapshotStage::OutOfMemory)).is_some() {
+            return Err(Rejection::Invalid(NO_MEMORY.to_string()));
+        }
+        self.free_unused_memory_snapshots();
+        // The state supports one pass at a time. So a second pass that a client has abandoned must give way.
+        if let Some(newest) = self.memory_snapshots.last()
+            && matches!(newest.stage, MemorySnapshotStage::SecondPass { .. })
+            && self.is_idle(newest)
+        {
+            self.end_memory_snapshot(self.memory_snapshots.len() - 1, MemorySnapshotStage::Freeing);
+        }
+        if self.memory_snapshots.iter().any(|older| !matches!(older.stage, MemorySnapshotStage::Ready)) {
             return Ok(());
         }
         // Only a blocked disk needs this. On a full disk, a snapshot in progress soon fails and is abandoned anyway.
@@ -130,14 +142,17 @@ impl<S: Service> Node<S> {
         let meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };
         let offer = DurableSnapshot { meta, revision: self.machine.revision() };
         let stage = MemorySnapshotStage::Encoding(snapshotter);
-        self.memory_snapshot =
-            Some(MemorySnapshot { offer, blocks: Some(Vec::new()), used_at: self.now, is_copied: false, stage });
+        self.memory_snapshots.push(MemorySnapshot { offer, blocks: Some(Vec::new()), used_at: self.now, stage });
         Ok(())
     }
 
-    /// Ends the encoding, if it is in progress, and continues with `stage`.
-    fn end_memory_snapshot(&mut self, stage: MemorySnapshotStage) {
-        let Some(snapshot) = &mut self.memory_snapshot else { return };
+    fn is_idle(&self, snapshot: &MemorySnapshot) -> bool {
+        self.now.since(snapshot.used_at) >= self.config.options.durations.idle_snapshot
+    }
+
+    /// Ends the encoding of the snapshot at `position`, if it is in progress, and continues with `stage`.
+    fn end_memory_snapshot(&mut self, position: usize, stage: MemorySnapshotStage) {
+        let snapshot = &mut self.memory_snapshots[position];
         if snapshot.is_encoding() {
             self.machine.snapshot_end();
         }
@@ -146,8 +161,9 @@ impl<S: Service> Node<S> {
 
     /// A block for a client. `None` if the client has to start again.
     pub(super) fn memory_snapshot_block(&mut self, meta: &SnapshotMeta, number: u64) -> Option<Bytes> {
-        let snapshot = self.memory_snapshot.as_mut()?;
-        snapshot.offer().filter(|offer| offer.meta == *meta && number < meta.blocks())?;
+        let has_block = |offer: DurableSnapshot| offer.meta == *meta && number < meta.blocks();
+        let position = self.memory_snapshots.iter().position(|snapshot| snapshot.offer().is_some_and(has_block))?;
+        let snapshot = &mut self.memory_snapshots[position];
         let block = match &mut snapshot.stage {
             MemorySnapshotStage::SecondPass { latest: Some((encoded, block)), .. } if *encoded == number => {
                 block.clone()
@@ -156,7 +172,7 @@ impl<S: Service> Node<S> {
                 if number == 0 && self.applied == meta.index {
                     *snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
                 } else if number != latest.as_ref().map_or(0, |(encoded, _)| encoded + 1) {
-                    self.end_memory_snapshot(MemorySnapshotStage::Freeing);
+                    self.end_memory_snapshot(position, MemorySnapshotStage::Freeing);
                     return None;
                 }
                 let mut block = None;
@@ -168,24 +184,37 @@ impl<S: Service> Node<S> {
             _ => snapshot.blocks.as_ref()?[number as usize].clone(),
         };
         snapshot.used_at = self.now;
-        snapshot.is_copied = number + 1 == meta.blocks();
         Some(block)
     }
 
-    /// Encodes or frees one block, and abandons a snapshot that is unused or needs too much memory.
-    pub(super) fn advance_memory_snapshot(&mut self) {
-        if self.memory_snapshot.is_none() {
+    /// Encodes or frees one block of each snapshot, and abandons those that are unused or need too much memory.
+    #[inline]
+    pub(super) fn advance_memory_snapshots(&mut self) {
+        if self.memory_snapshots.is_empty() {
             return;
         }
-        let free_bytes = self.free_snapshot_memory().checked_sub(self.machine.service().snapshot_overhead());
+        // Newer snapshots get their memory first.
+        let mut free_bytes = (self.config.options.limits.snapshot_memory_bytes as u64)
+            .checked_sub(self.state_bytes())
+            .or((self.machine.service().snapshot_overhead() == 0).then_some(0));
+        for position in (0..self.memory_snapshots.len()).rev() {
+            let held_bytes = self.memory_snapshots[position].held_bytes();
+            self.advance_memory_snapshot(position, free_bytes);
+            free_bytes = free_bytes.map(|bytes| bytes.saturating_sub(held_bytes));
+        }
+    }
+
+    /// `free_bytes` is the memory for the blocks, or `None` if even the overhead of the encoding does not fit.
+    fn advance_memory_snapshot(&mut self, position: usize, free_bytes: Option<u64>) {
         let can_write_again = !self.journal.is_storage_unavailable();
-        let Some(snapshot) = &mut self.memory_snapshot else { return };
+        let snapshot = &self.memory_snapshots[position];
         let is_too_large = Some(snapshot.held_bytes()) > free_bytes;
-        let is_idle = self.now.since(snapshot.used_at) >= self.config.options.durations.idle_snapshot;
+        let is_unused = self.is_idle(snapshot) && self.downloads.last_use_of(&snapshot.offer.meta).is_none();
+        let snapshot = &mut self.memory_snapshots[position];
         match snapshot.stage {
             MemorySnapshotStage::Encoding(_) | MemorySnapshotStage::SecondPass { .. } if free_bytes.is_none() => {
                 snapshot.blocks = None;
-                self.end_memory_snapshot(MemorySnapshotStage::OutOfMemory);
+                self.end_memory_snapshot(position, MemorySnapshotStage::OutOfMemory);
             }
             MemorySnapshotStage::Encoding(_) => {
                 snapshot.blocks.take_if(|_| is_too_large);
@@ -193,23 +222,23 @@ impl<S: Service> Node<S> {
             }
             // The second pass keeps the node from taking a snapshot on disk, which a client must not be able to do.
             MemorySnapshotStage::SecondPass { .. } if can_write_again => {
-                self.end_memory_snapshot(MemorySnapshotStage::Freeing);
+                self.end_memory_snapshot(position, MemorySnapshotStage::Freeing);
             }
             MemorySnapshotStage::Freeing => {
                 let freed_block = snapshot.blocks.as_mut().and_then(Vec::pop);
                 if freed_block.is_none() {
-                    self.memory_snapshot = None;
+                    self.memory_snapshots.remove(position);
                 }
             }
-            _ if is_idle || is_too_large => self.end_memory_snapshot(MemorySnapshotStage::Freeing),
+            _ if is_unused || is_too_large => self.end_memory_snapshot(position, MemorySnapshotStage::Freeing),
             _ => {}
         }
     }
 
     /// Encodes the next block of the first pass.
     fn encode_memory_block(&mut self) {
-        let Some(MemorySnapshot { offer: DurableSnapshot { meta, .. }, blocks, used_at, stage, .. }) =
-            &mut self.memory_snapshot
+        let Some(MemorySnapshot { offer: DurableSnapshot { meta, .. }, blocks, used_at, stage }) =
+            self.memory_snapshots.last_mut()
         else {
             return;
         };

@@ -19,6 +19,7 @@ mod availability;
 pub mod backup;
 mod clocks;
 mod digests;
+mod downloads;
 mod first_version;
 mod freshness;
 pub(crate) mod histogram;
@@ -68,6 +69,7 @@ use announcements::Announcements;
 use availability::Availability;
 pub use availability::{Unavailability, Unavailable};
 use digests::Digests;
+use downloads::Downloads;
 use freshness::Freshness;
 use long_batches::LongBatches;
 use memory::MemoryChecks;
@@ -79,7 +81,6 @@ use replay::{StateReplay, execute_batch};
 use requests::reply;
 use scrubber::Scrubber;
 use snapshot_memory::Incoming;
-use snapshots::BlockRequest;
 pub use watches::WatchStatus;
 use watches::Watches;
 
@@ -180,7 +181,8 @@ pub struct Node<S> {
     snapshotter: Option<Snapshotter>,
     /// While a shutdown waits for its [snapshot](last_snapshot): when that snapshot last made progress.
     shutdown_snapshot_progress_at: Option<Time>,
-    memory_snapshot: Option<MemorySnapshot>,
+    /// From the oldest to the newest. Only the newest can be unfinished.
+    memory_snapshots: Vec<MemorySnapshot>,
     /// Whether the snapshot that is being taken may be [reordered](snapshot_memory).
     may_reorder_snapshot: bool,
     /// The state that is being restored from a peer's snapshot.
@@ -193,8 +195,7 @@ pub struct Node<S> {
     started_snapshot_revision: Revision,
     /// The largest size of the service's history of revisions since a snapshot was last begun, requested or restored.
     peak_history_bytes: u64,
-    /// Clients that wait for a block of the durable snapshot.
-    block_requests: Vec<BlockRequest>,
+    downloads: Downloads,
     /// Trace events from opening the node. They are reported with the first output.
     opening_events: Vec<Output>,
     /// The open connections, each with whether it has sent a request that is not about a watch.
@@ -311,13 +312,13 @@ impl<S: Service> Node<S> {
             history,
             snapshotter: None,
             shutdown_snapshot_progress_at: None,
-            memory_snapshot: None,
+            memory_snapshots: Vec::new(),
             may_reorder_snapshot: false,
             incoming: None,
             restored: None,
             durable_snapshot_revision: revision,
             started_snapshot_revision: revision,
-            block_requests: Vec::new(),
+            downloads: Downloads::default(),
             opening_events,
             connections: BTreeMap::new(),
             announcements: Announcements::default(),
@@ -414,7 +415,7 @@ impl<S: Service> Node<S> {
                 self.respond_to_reads(out);
                 self.serve_watches(out);
                 self.machine.free_garbage();
-                self.advance_memory_snapshot();
+                self.advance_memory_snapshots();
                 let is_urgent = self.wake(out);
                 return self.after_input(out, is_urgent);
             }
@@ -433,7 +434,7 @@ impl<S: Service> Node<S> {
         }
         self.announcements.subscribers.remove(&connection);
         self.ready_reads.forget(connection);
-        self.block_requests.retain(|request| request.connection != connection);
+        self.downloads.forget(connection);
         self.replica.forget(connection);
     }
 
@@ -666,7 +667,7 @@ impl<S: Service> Node<S> {
         let mut referenced = (self.replica.waiting_connections())
             .chain(self.ready_reads.connections())
             .chain(self.watches.connections())
-            .chain(self.block_requests.iter().map(|request| request.connection))
+            .chain(self.downloads.connections())
             .chain(self.announcements.subscribers.keys().copied());
         let is_open = referenced.all(|connection| self.connections.contains_key(&connection));
         audit::require(is_open, "a closed connection still occupies memory")?;

@@ -1,6 +1,6 @@
 //! Client requests: the node responds to them, or passes them on to the replica.
 
-use super::{Node, Phase, Unavailable, ready_reads::RejectedRead, snapshots::BlockRequest};
+use super::{Node, Phase, Unavailable, downloads::BlockRequest, ready_reads::RejectedRead};
 use crate::{
     batch::Command,
     caller::{
@@ -398,14 +398,17 @@ impl<S: Service> Node<S> {
                 });
                 Ok(None)
             }
+            // An open download continues even if the member has since lost its leader or dropped its state, because its
+            // data is no newer than the permissions with which it began.
+            Admin::SnapshotBlock { meta, number } if self.downloads.is_open(&caller, &meta) => {
+                self.request_block(out, BlockRequest { connection, tag, meta, number })
+            }
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }
                 if !self.has_current_permissions_of(caller.borrowed()) =>
             {
                 Err(Rejection::NotReady)
             }
-            Admin::Snapshot { above } => {
-                self.snapshot_covering(out, above).map(|snapshot| Some(self.snapshot_response(tag, snapshot)))
-            }
+            Admin::Snapshot { above } => self.offer_download(out, (connection, tag), caller, above),
             Admin::SnapshotBlock { meta, number } => {
                 self.request_block(out, BlockRequest { connection, tag, meta, number })
             }

@@ -107,11 +107,16 @@ impl<S: Service> Node<S> {
     /// The approximate bytes of memory that the node holds for data: its state and history, and whatever snapshots need
     /// in addition. A driver may lend the rest of [the limit](crate::Limits::snapshot_memory_bytes) to clients.
     pub fn data_bytes(&self) -> u64 {
+        self.state_bytes() + self.memory_snapshots.iter().map(MemorySnapshot::held_bytes).sum::<u64>()
+    }
+
+    /// [`Node::data_bytes`] without the blocks of the snapshots in memory.
+    pub(super) fn state_bytes(&self) -> u64 {
         let own = self.machine.service();
         let incoming = self.incoming.as_ref().and_then(Incoming::service);
         let restored = self.restored.as_ref().map(|(machine, _)| machine.service());
         let states: u64 = [Some(own), incoming, restored].into_iter().flatten().map(bytes_of).sum();
-        states + own.snapshot_overhead() + self.memory_snapshot.as_ref().map_or(0, MemorySnapshot::held_bytes)
+        states + own.snapshot_overhead()
     }
 
     /// Starts a [defragmentation](crate::service::Costs::defragment). Only a driver can tell when that is needed.

@@ -7,45 +7,27 @@
 //! After its last block, a snapshot is *finalized*: the journal stores the metadata that identifies the snapshot
 //! and shows that it is complete.
 //!
-//! For a backup, a client copies the newest snapshot block by block. The snapshot is already on disk, so the event
-//! loop does little more than send it. A member that cannot write keeps the snapshot
-//! [in memory](super::memory_snapshot).
+//! For a backup, a client [downloads](super::downloads) the newest snapshot. A member that cannot write keeps that
+//! snapshot [in memory](super::memory_snapshot).
 
 use super::{
     Node, Phase,
     memory_snapshot::MemorySnapshot,
-    requests::RequestOutcome,
     snapshot_memory::{Incoming, bytes_of},
 };
 use crate::{
     configuration::feature_level::LARGE_CAPACITY_FEATURE_LEVEL,
-    ids::{ConnectionId, Index},
+    ids::Index,
     interface::{FileId, NodeEvent, Output},
     journal::{BlockRead, SnapshotMeta},
     limits::Limit,
-    message::{ClientResponse, DurableSnapshot, Rejection, RequestKey},
     replica::{Replica, catch_up::snapshot::SnapshotEvent},
     service::{
         Service,
         snapshot::{Restorer, Snapshotter},
     },
 };
-use alloc::{boxed::Box, string::ToString, vec::Vec};
-
-/// Maximum number of concurrent block reads on behalf of clients. The rest of the journal's read capacity is left
-/// for peers.
-const BLOCK_REQUESTS_MAX: usize = 4;
-const NO_STATE: &str = "this member has no state to back up, because it has applied no log entry yet";
-
-/// A client's pending request for a block of a snapshot.
-#[derive(Clone, Debug)]
-pub(super) struct BlockRequest {
-    pub connection: ConnectionId,
-    pub(super) tag: u64,
-    pub(super) meta: SnapshotMeta,
-    /// The position of the block in the snapshot, counted from 0.
-    pub(super) number: u64,
-}
+use alloc::vec::Vec;
 
 impl<S: Service> Node<S> {
     /// Whether a snapshot or compaction can continue without any input.
@@ -55,7 +37,7 @@ impl<S: Service> Node<S> {
             || self.snapshotter.is_some()
                 && self.journal.wants_block()
                 && (is_running || self.shutdown_snapshot_progress_at.is_some())
-            || self.memory_snapshot.as_ref().is_some_and(MemorySnapshot::has_work)
+            || self.memory_snapshots.iter().any(MemorySnapshot::has_work)
     }
 
     /// Requests a snapshot after the service has compacted much of its history. Without a new snapshot, a restart would
@@ -130,7 +112,7 @@ impl<S: Service> Node<S> {
 
     pub(super) fn cancel_snapshot(&mut self) {
         self.snapshotter = None;
-        self.memory_snapshot.iter_mut().filter(|snapshot| snapshot.is_encoding()).for_each(MemorySnapshot::free);
+        self.memory_snapshots.iter_mut().filter(|snapshot| snapshot.is_encoding()).for_each(MemorySnapshot::free);
         self.machine.snapshot_end();
     }
 
@@ -158,6 +140,7 @@ impl<S: Service> Node<S> {
         }
         self.begin_snapshot_if_due(out);
         self.write_next_block(out);
+        self.release_held_snapshots(out);
         self.with_context(out, Replica::compact);
     }
 
@@ -209,7 +192,7 @@ impl<S: Service> Node<S> {
     #[inline(never)]
     fn begin_restore(&mut self) {
         self.cancel_snapshot();
-        self.memory_snapshot.iter_mut().for_each(MemorySnapshot::free);
+        self.free_unused_memory_snapshots();
         self.restored = None;
         self.incoming = Some(Incoming::Restoring(Restorer::begin(&self.machine, &self.config.configuration)));
     }
@@ -258,71 +241,6 @@ impl<S: Service> Node<S> {
         self.journal.snapshot().is_none() && self.replica.member.log().base() > Index::ZERO
     }
 
-    // ---- Snapshot downloads by clients.
-
-    /// The snapshot that this node offers for a backup. A node that is stopping offers none: such a node no longer
-    /// updates `durable_snapshot_revision`, so it might report the wrong revision.
-    pub fn durable_snapshot(&self) -> Option<DurableSnapshot> {
-        let meta = *self.journal.snapshot().filter(|_| self.phase == Phase::Running)?;
-        Some(DurableSnapshot { meta, revision: self.durable_snapshot_revision })
-    }
-
-    /// Handles a request for a block. The reply is sent once the block has been read from disk.
-    pub(super) fn request_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> RequestOutcome {
-        if let Some(payload) = self.memory_snapshot_block(&block.meta, block.number) {
-            return Ok(Some(ClientResponse::SnapshotBlock { tag: block.tag, payload }));
-        }
-        if self.durable_snapshot().is_none_or(|snapshot| snapshot.meta != block.meta)
-            || block.number >= block.meta.blocks()
-        {
-            return Ok(Some(self.snapshot_response(block.tag, self.durable_snapshot())));
-        }
-        let reads_max = self.config.options.limits.snapshot_reads;
-        if self.block_requests.len() >= BLOCK_REQUESTS_MAX || !self.journal.read_block(block.number, reads_max, out) {
-            return Err(Rejection::OVERLOADED);
-        }
-        self.replica.catch_up.pin_snapshot(&self.replica.member, self.now, block.number == 0);
-        self.block_requests.push(block);
-        Ok(None)
-    }
-
-    /// Returns the newest snapshot if it covers everything up to `index_min`. Otherwise returns `None`, and requests
-    /// such a snapshot if `index_min` is already applied.
-    pub(super) fn snapshot_covering(
-        &mut self,
-        out: &mut Vec<Output>,
-        index_min: Index,
-    ) -> Result<Option<DurableSnapshot>, Rejection> {
-        let newest = self.durable_snapshot().filter(|snapshot| snapshot.meta.index >= index_min);
-        let newest = newest.or_else(|| self.memory_snapshot_covering(index_min));
-        if newest.is_some() {
-            return Ok(newest);
-        }
-        // A snapshot needs at least one applied entry. Even in an empty cluster, a leader proposes an entry with the
-        // capacities.
-        let expects_entry = self.leader().is_some() && self.config.options.capacity.is_some();
-        if self.applied == Index::ZERO && !(expects_entry && index_min > Index::ZERO) {
-            return Err(Rejection::Invalid(NO_STATE.to_string()));
-        }
-        // Request the snapshot only once `index_min` is applied. An earlier snapshot would not cover that index.
-        if index_min <= self.applied && self.journal.is_storage_unavailable() {
-            self.request_memory_snapshot(out)?;
-        } else if index_min <= self.applied {
-            self.replica.catch_up.request_snapshot(index_min);
-        }
-        Ok(None)
-    }
-
-    pub(super) fn snapshot_response(&self, tag: u64, newest: Option<DurableSnapshot>) -> ClientResponse {
-        let snapshot = newest.map(Box::new);
-        let in_memory = self.memory_snapshot.as_ref().map_or(0, MemorySnapshot::encoded_bytes);
-        ClientResponse::Snapshot {
-            tag,
-            snapshot,
-            written: self.journal.partial_snapshot().map_or(in_memory, |meta| meta.length),
-        }
-    }
-
     /// Passes each block that was read from disk to the client or peer that waits for it.
     fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
         while let Some((meta, number, read)) = self.journal.take_block_read() {
@@ -334,26 +252,12 @@ impl<S: Service> Node<S> {
                 self.journal.repair(self.now, FileId::Snapshot(meta.index.0), out);
                 out.push(Output::Event(NodeEvent::SnapshotLost { index: meta.index }));
             }
-            let is_requested = |request: &mut BlockRequest| request.meta == meta && request.number == number;
-            let Some(BlockRequest { connection, tag, .. }) = self.block_requests.extract_if(.., is_requested).next()
-            else {
-                self.with_context(out, |replica, context| {
+            match self.take_block_request(&meta, number) {
+                Some(request) => self.respond_with_block(out, &request, read),
+                None => self.with_context(out, |replica, context| {
                     replica.catch_up.send_block(context, &replica.member, meta, number, read)
-                });
-                continue;
-            };
-            if number + 1 == meta.blocks() && read != BlockRead::Failed {
-                self.replica.catch_up.unpin_snapshot();
+                }),
             }
-            let response = match read {
-                BlockRead::Done(payload) => ClientResponse::SnapshotBlock { tag, payload },
-                // The client retries after a backoff.
-                BlockRead::Failed => {
-                    ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::OVERLOADED }
-                }
-                BlockRead::Corrupted => self.snapshot_response(tag, self.durable_snapshot()),
-            };
-            out.push(Output::Reply { connection, response });
         }
     }
 }

@@ -8,10 +8,17 @@
 //! | the next snapshot | 9 | the same |
 //! | the log | 8 | [`JournalOptions::log_bytes`](crate::JournalOptions::log_bytes) |
 //! | a log that no snapshot can shorten yet, users, the file system | 6 | |
+//!
+//! Older snapshots that clients are still downloading may use whatever the two snapshots leave of their 18 parts.
 
 use crate::{configuration::capacity::Capacity, options::Options};
 
 impl Options {
+    /// The disk space for all snapshots together. `None` without a disk budget.
+    pub(crate) fn snapshot_files_bytes_max(&self) -> Option<u64> {
+        self.journal.log_bytes.map(|log_bytes| (log_bytes / 8).saturating_mul(18))
+    }
+
     /// Lowers the capacity and the journal's sizes to what fits into `bytes` of disk space.
     pub fn fit_to_disk_space(&mut self, bytes: u64) {
         // One share is a 32nd of the budget. It is at least 32 KiB, because a smaller segment would have no space for

@@ -17,8 +17,7 @@ use std::{io, thread, time::Duration};
 
 /// Polling interval while a member is still taking its snapshot, or is overloaded.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The longest pause after copying a block. It is short, because a member retains its snapshot only while the client
-/// keeps reading.
+/// The longest pause after copying a block. A longer delay was probably caused by the target, and not by the member.
 const THROTTLE_MAX: Nanos = Nanos::millis(50);
 
 /// A snapshot copy in progress.
@@ -110,7 +109,9 @@ impl SnapshotCopy {
                     return Ok(Some(payload));
                 }
                 ClientResponse::Snapshot { .. } => {
-                    return Err(io::Error::other("its snapshot was corrupted, or replaced by a newer one"));
+                    return Err(io::Error::other(
+                        "it has dropped its snapshot, because it needs the space or has found corruption",
+                    ));
                 }
                 ClientResponse::Rejected { rejection: Rejection::Overloaded { .. }, .. } => {}
                 other => return Err(io::Error::other(MemberError::from_response(other))),

@@ -12,11 +12,6 @@ use crate::{
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Compaction {
-    /// When a client last requested a block of the snapshot.
-    client_served_at: Option<Time>,
-    /// The number of snapshot downloads that clients have begun and not finished. A wrong count is harmless: at worst
-    /// it delays or restarts a backup.
-    client_downloads: u32,
     /// When a peer last requested an evicted batch.
     pub(super) evicted_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
@@ -37,22 +32,6 @@ impl CatchUp {
         self.compaction.requested_index = self.compaction.requested_index.max(min_index);
     }
 
-    /// Records that a client is copying the newest snapshot. That snapshot is then replaced only if necessary.
-    pub fn pin_snapshot(&mut self, member: &Member, now: Time, is_first_block: bool) {
-        let copies = if is_transfer_recent(member, self.compaction.client_served_at, now) {
-            self.compaction.client_downloads
-        } else {
-            0
-        };
-        self.compaction.client_downloads = copies.saturating_add(is_first_block.into()).max(1);
-        self.compaction.client_served_at = Some(now);
-    }
-
-    /// Records that a client has received the last block of the snapshot.
-    pub fn unpin_snapshot(&mut self) {
-        self.compaction.client_downloads = self.compaction.client_downloads.saturating_sub(1);
-    }
-
     /// Whether a snapshot of the state at `applied` is due. `state_bytes` is the current size of that state.
     #[inline]
     pub fn is_snapshot_due(&self, context: &StepContext, member: &Member, applied: Index, state_bytes: u64) -> bool {
@@ -66,12 +45,11 @@ impl CatchUp {
                 || self.needs_disk_space(context, member, applied))
     }
 
-    /// Whether the log has used half of its disk space. While a peer or a client is copying the current snapshot, the
-    /// threshold is all of the space.
+    /// Whether the log has used half of its disk space. While a peer is copying the current snapshot, the threshold is
+    /// all of the space.
     fn needs_disk_space(&self, context: &StepContext, member: &Member, applied: Index) -> bool {
         let Some(limit) = member.options.journal.log_bytes else { return false };
-        let is_copied = self.is_snapshot_pinned(member) || self.is_client_downloading(member, context.now);
-        context.journal.log_bytes() >= if is_copied { limit } else { limit / 2 }
+        context.journal.log_bytes() >= if self.is_snapshot_pinned(member) { limit } else { limit / 2 }
             && context.journal.can_shorten_log(applied)
     }
 
@@ -80,10 +58,6 @@ impl CatchUp {
     fn is_snapshot_pinned(&self, member: &Member) -> bool {
         self.retention.has_pin()
             && member.log().len().saturating_sub(member.options.length) < spare_memory_bytes(member) / ENTRY_BYTES
-    }
-
-    fn is_client_downloading(&self, member: &Member, now: Time) -> bool {
-        self.compaction.client_downloads > 0 && is_transfer_recent(member, self.compaction.client_served_at, now)
     }
 
     /// Records that a snapshot starts now. Later growth of the log is not covered by it.
@@ -120,10 +94,7 @@ impl CatchUp {
         if snapshot_bytes > 0 && self.is_snapshot_pinned(member) && (self.retention.is_sending_blocks() || !is_needed) {
             return false;
         }
-        // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
-        // client must not cause the log to fill up.
-        is_log_half_full(member) && !self.wants_compaction(member)
-            || !self.is_client_downloading(member, now) && (by_count || by_growth || is_needed)
+        is_log_half_full(member) && !self.wants_compaction(member) || by_count || by_growth || is_needed
     }
 
     /// How many bytes the log may grow by before a large snapshot of `length` bytes is taken.

@@ -1,23 +1,91 @@
 //! The part of the oracle `restore` that checks a backup. Whatever happens to the member during the copy, the backup
 //! covers all that was chosen when it began, and has the state that the members had at its index. A corrupted copy is
-//! either rejected, or has the same contents.
+//! either rejected, or has the same contents. A member with a healthy disk keeps a snapshot until its copy is complete.
 
 use crate::{
     oracle::Oracle,
     oracles::{
-        Event, Verdict,
+        Event, Kind, Verdict,
         callers::{ROLES, TENANTS},
+        view::OPERATOR_CONNECTION,
     },
     system_under_test::{AnyService, Random},
 };
 use iosdb_core::{
-    Index, LeaseId, Nanos, NodeId,
+    Index, LeaseId, Nanos, NodeEvent, NodeId, NodeSet,
     audit::{self, AuditResult, Inconsistency},
-    message::DurableSnapshot,
+    journal::SnapshotMeta,
+    message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot},
     service::{Costs, Machine, Restorer, Service},
 };
 use iosdb_store::{BackupFilter, Metadata, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
 use std::collections::BTreeMap;
+
+/// Checks that a member sends the blocks of a snapshot that it has offered, however late the operator requests them.
+#[derive(Default)]
+pub struct DownloadCheck {
+    /// The snapshot on disk that each member has last offered.
+    offers: BTreeMap<NodeId, SnapshotMeta>,
+    /// The member and the tag of the latest request, if the member owes the operator that block.
+    owed: Option<(NodeId, u64)>,
+    /// The member that has been asked for a snapshot, and has not offered one yet.
+    asked: Option<NodeId>,
+    /// The members whose disks have been full or corrupted. They may drop a snapshot.
+    excused: NodeSet,
+}
+
+impl DownloadCheck {
+    pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        match event.kind {
+            Kind::DiskCorrupted(id) | Kind::NodeEvent { id, node_event: NodeEvent::DiskFull { .. } } => {
+                self.excused = self.excused.union(NodeSet::only(id));
+            }
+            Kind::MemberStarting(id) => _ = self.offers.remove(&id),
+            Kind::RequestReceived { id, connection: OPERATOR_CONNECTION, request } => self.on_request(id, request),
+            Kind::Replied { id, connection: OPERATOR_CONNECTION, response } => {
+                return self.on_response(event, id, response);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn on_request(&mut self, id: NodeId, request: &ClientRequest) {
+        match request.body {
+            Body::Admin(Admin::Snapshot { .. }) => {
+                self.offers.remove(&id);
+                self.owed = None;
+                self.asked = Some(id);
+            }
+            Body::Admin(Admin::SnapshotBlock { meta, .. }) => {
+                self.asked = None;
+                self.owed = (self.offers.get(&id) == Some(&meta)).then_some((id, request.tag));
+            }
+            _ => {}
+        }
+    }
+
+    fn on_response(&mut self, event: &Event<'_>, id: NodeId, response: &ClientResponse) -> Verdict {
+        let on_disk = || event.cluster.node(id).and_then(|node| node.durable_snapshot()).map(|snapshot| snapshot.meta);
+        match response {
+            ClientResponse::Snapshot { tag, .. } if self.owed == Some((id, *tag)) && !self.excused.contains(id) => {
+                return event.violation(Oracle::Restore, format!("{id} drops a snapshot that is being downloaded"));
+            }
+            ClientResponse::Snapshot { snapshot: Some(offer), .. } if self.asked.take() == Some(id) => {
+                self.offers.extend(on_disk().filter(|meta| *meta == offer.meta).map(|meta| (id, meta)));
+            }
+            ClientResponse::SnapshotBlock { tag, .. } if self.owed.take() != Some((id, *tag)) => {
+                // The block is late, and belongs to an earlier copy. If it is the last one, it ends the download.
+                self.offers.remove(&id);
+            }
+            ClientResponse::SnapshotBlock { .. } => {
+                event.count_check(Oracle::Restore);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
 
 pub struct CopyCheck;
 
@@ -170,6 +238,23 @@ mod tests {
         let event = fixture.event(Kind::Workload);
         let verdicts =
             [4, 5].map(|index| violated_oracle_of(CopyCheck.check_offer(&event, NodeId(0), Index(index), Index(5))));
+        assert_eq!(verdicts, [Some(Oracle::Restore), None]);
+    }
+
+    #[test]
+    fn only_a_member_with_a_faulty_disk_may_drop_a_snapshot_that_it_has_offered() {
+        let fixture = Fixture::new("");
+        let id = NodeId(0);
+        let connection = OPERATOR_CONNECTION;
+        let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
+        let request = &ClientRequest::new(1, Admin::SnapshotBlock { meta, number: 1 });
+        let response = &ClientResponse::Snapshot { tag: 1, snapshot: None, written: 0 };
+        let verdicts = [Kind::Workload, Kind::DiskCorrupted(id)].map(|first| {
+            let mut check = DownloadCheck { offers: [(id, meta)].into(), ..DownloadCheck::default() };
+            let kinds =
+                [first, Kind::RequestReceived { id, connection, request }, Kind::Replied { id, connection, response }];
+            kinds.into_iter().find_map(|kind| violated_oracle_of(check.observe(&fixture.event(kind))))
+        });
         assert_eq!(verdicts, [Some(Oracle::Restore), None]);
     }
 }

@@ -1,13 +1,15 @@
 //! A simulated operator takes a backup by copying a member's snapshot, block by block. The [`archiver`] uses
-//! such copies as the bases of its archive.
+//! such copies as the bases of its archive. The operator often pauses, so that the member replaces the snapshot during
+//! the copy.
 
 mod archive_oracle;
 mod archiver;
 mod copy_oracle;
 
 use crate::{
+    choice::Stream,
     coverage::CoveragePoint,
-    oracles::{Kind, WorkloadState},
+    oracles::{Event, Kind, Verdict, WorkloadState},
     scenario::{Action, Scenario},
     world::{
         World,
@@ -16,7 +18,7 @@ use crate::{
 };
 use archive_oracle::{ArchiveCheck, ArchiveEvent};
 use archiver::Archiver;
-use copy_oracle::CopyCheck;
+use copy_oracle::{CopyCheck, DownloadCheck};
 use iosdb_core::{
     Index, Nanos, NodeId, Time,
     client::ClientOutput,
@@ -28,6 +30,8 @@ pub const FIRST_TAG: u64 = 1000;
 /// If the member's snapshot is missing or too old, the operator retries after this delay, up to `RETRIES_MAX` times.
 const RETRY_DELAY: Nanos = Nanos::millis(10);
 const RETRIES_MAX: u32 = 100;
+/// The operator's longest pause in a copy, in election timeouts.
+const PAUSE_TIMEOUTS_MAX: u64 = 6;
 
 /// A backup in progress.
 #[derive(Debug, Default)]
@@ -41,6 +45,8 @@ struct BackupCopy {
     stream: Vec<u8>,
     blocks_received: u64,
     retries: u32,
+    /// The pause before the last block.
+    pause: Nanos,
     /// When the copy began, or its member last responded.
     active_at: Time,
 }
@@ -63,9 +69,14 @@ struct State {
     copy: BackupCopy,
     archiver: Option<Archiver>,
     archive_check: ArchiveCheck,
+    download_check: DownloadCheck,
 }
 
-impl WorkloadState for State {}
+impl WorkloadState for State {
+    fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        self.download_check.observe(event)
+    }
+}
 
 struct Driver<'w> {
     world: &'w mut World,
@@ -91,7 +102,7 @@ impl Workload for Backups {
     fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
         let mut driver = Driver { world };
         match event {
-            WorldEvent::Inspected(id) => driver.begin_backup(id),
+            WorldEvent::Inspected(id) => driver.begin_paused_backup(id),
             WorldEvent::SnapshotResponse { id, response } => driver.on_backup_response(id, response),
             WorldEvent::ClientRestarted(client) => driver.restart_archiver(client),
             _ => {}
@@ -154,10 +165,22 @@ impl Driver<'_> {
         self.send_backup_request(node, self.state().copy.snapshot_request());
     }
 
+    /// Like [`Driver::begin_backup`], but pauses in half of the copies. It never does while the archiver runs, which
+    /// would take a pause for a failure of the member.
+    fn begin_paused_backup(&mut self, node: NodeId) {
+        self.begin_backup(node);
+        let number = self.state().copy.number;
+        if self.state().archiver.is_none() && self.world.choose.chance(500_000, Stream::Download, &[number, 0]) {
+            let range = (Nanos::ZERO, self.world.election_timeouts(PAUSE_TIMEOUTS_MAX));
+            self.state_mut().copy.pause = self.world.choose.duration(range, Stream::Download, &[number, 1]);
+        }
+    }
+
     /// Sends the operator's next request, unless the member is down or paused.
     fn send_backup_request(&mut self, node: NodeId, request: ClientRequest) {
         let process = &self.world.processes[usize::from(node.0)];
-        if process.is_running() && !process.paused {
+        // A request of an aborted backup would end the download of the current one, because both use one connection.
+        if process.is_running() && !process.paused && request.tag == self.state().copy.tag() {
             self.world.send_operator_request(node, request);
         }
     }
@@ -211,7 +234,10 @@ impl Driver<'_> {
                 self.state().copy.tag(),
                 Admin::SnapshotBlock { meta, number: self.state().copy.blocks_received },
             );
-            return self.schedule_backup_request(from, Nanos::millis(1), request);
+            let copy = &mut self.state_mut().copy;
+            let is_last = copy.blocks_received + 1 == meta.blocks();
+            let pause = if is_last { std::mem::take(&mut copy.pause) } else { Nanos::ZERO };
+            return self.schedule_backup_request(from, pause + Nanos::millis(1), request);
         }
         self.world.outcome.coverage.insert(CoveragePoint::BackupCopied);
         let stream = &std::mem::take(&mut self.state_mut().copy.stream);
