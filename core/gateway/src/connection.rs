@@ -44,6 +44,9 @@ pub(crate) struct Connection {
     pub auth_checks: BTreeSet<CallId>,
     /// Whether the connection may carry a password, for example because it uses TLS or loopback.
     pub is_confidential: bool,
+    /// Whether a call on this connection has begun to download a snapshot. The flag outlives the call, whose last
+    /// messages may still wait for the client.
+    pub has_download: bool,
     /// Bytes in the connection's buffers after the last iteration of the gateway.
     pub memory: usize,
     /// Whether the connection is queued for [`Protocol::convert_messages`].
@@ -73,6 +76,7 @@ impl Connection {
             has_had_user: false,
             auth_checks: BTreeSet::new(),
             is_confidential: false,
+            has_download: false,
             memory: 0,
             waits_for_conversion: false,
             waits_to_advance: false,

@@ -194,8 +194,10 @@ pub(crate) const MISSING_REQUEST: Error = Error::new(Code::Internal, "the call h
 pub(crate) const UNEXPECTED_COMPRESSION: Error =
     Error::new(Code::Internal, "grpc: compressed flag set with identity or empty encoding");
 pub(crate) const INCOMPLETE_MESSAGE: Error = Error::new(Code::Internal, "the call ends in the middle of a message");
-pub(crate) const SNAPSHOT_REPLACED: Error =
-    Error::new(Unavailable, "a newer snapshot has replaced this one before all of it was read; try again");
+pub(crate) const SNAPSHOT_DROPPED: Error = Error::new(
+    Unavailable,
+    "the member has dropped this snapshot, because it needs the space or has found corruption; try again",
+);
 pub(crate) const UNEXPECTED_REPLY: Error = Error::new(Code::Internal, "the store's reply does not match the request");
 
 impl From<ExecutionError> for Error {

@@ -336,7 +336,13 @@ impl Gateway {
 
     /// When a connection times out if its client stays inactive.
     pub fn deadline_of(&self, connection: ConnectionId) -> Option<Time> {
-        self.connections.get(&connection).and_then(Connection::deadline)
+        self.connections.get(&connection).filter(|state| !state.has_download).and_then(Connection::deadline)
+    }
+
+    /// Whether the client has begun to download a snapshot on this connection. It may then pause, so the gateway's
+    /// timeouts no longer apply.
+    pub fn has_download(&self, connection: ConnectionId) -> bool {
+        self.connections.get(&connection).is_some_and(|state| state.has_download)
     }
 
     /// Aborts the streams of a connection that have timed out. If there are none, returns false: the timeout is then
@@ -1082,6 +1088,11 @@ impl Gateway {
                         self.record_login(stream.connection, caller);
                         self.allow_decompression(stream, true);
                         self.end_auth_check(stream.connection, call);
+                    }
+                }
+                CallOutput::DownloadBegan(call) => {
+                    if let Some((stream, _)) = self.stream_by_call.get(&call) {
+                        self.connections.entry(stream.connection).and_modify(|state| state.has_download = true);
                     }
                 }
                 CallOutput::CheckReadiness(check) => {

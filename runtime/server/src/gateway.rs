@@ -126,6 +126,10 @@ pub trait Gateway {
     fn last_caller(&self, _id: ConnectionId) -> Option<&Caller> {
         None
     }
+    /// Whether the client has begun to download a snapshot on this connection, and may therefore pause for long.
+    fn has_download(&self, _id: ConnectionId) -> bool {
+        false
+    }
     /// When a request of the connection times out.
     fn deadline_of(&self, _id: ConnectionId) -> Option<Time> {
         None

@@ -32,6 +32,7 @@ mod addresses;
 #[cfg(target_os = "linux")]
 mod many_connections;
 mod ownership;
+mod paused_backups;
 mod etcd_import;
 mod etcd_metrics;
 mod etcd_program;

@@ -122,8 +122,8 @@ pub(super) struct Inbox {
     /// The call may have changed something, or has sent a response. Its client must then not be told to repeat it.
     pub has_had_effect: bool,
     pub watches: BTreeSet<RequestId>,
-    /// Whether the call has its own connection to the node for watches. The first watch opens that connection, and it
-    /// stays open until the call ends.
+    /// Whether the call has its own connection to the node, for watches or for a download. The connection stays open
+    /// until the call ends.
     pub has_watch_connection: bool,
     /// Bytes of the watch events among `events`.
     watch_bytes: usize,

@@ -12,6 +12,7 @@
 //! not fit into one iteration of the gateway waits for the next.
 
 mod call;
+mod download;
 mod identity;
 mod inbox;
 mod injection;

@@ -27,6 +27,8 @@ pub(crate) enum CallOutput {
     End(CallId, Result<(), Error>),
     CheckReadiness(RequestId),
     Identified(CallId, Caller),
+    /// The member has offered the call a snapshot.
+    DownloadBegan(CallId),
     /// The outcome of a store request that was executed for the driver.
     Executed(HttpRequestId, Outcome),
     /// An injected fault breaks the connection of this call. The call itself may keep running.

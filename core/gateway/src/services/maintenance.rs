@@ -151,7 +151,7 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let (cluster, member, unix_ns) =
         call.with_member_status(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.meta.index);
-    let (layout, mut remaining_bytes, mut first_block) =
+    let (layout, mut remaining_bytes) =
         measure_database(call, snapshot.meta, Writer::new(head.clone(), call.version())).await?;
     if layout.non_bcrypt_hashes > 0 {
         let users = layout.non_bcrypt_hashes;
@@ -182,10 +182,7 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     for number in 0..snapshot.meta.blocks() {
         // Read the block only when the client can take it. Otherwise the block would sit in memory.
         call.wait_for_capacity().await;
-        let pages = match first_block.take() {
-            Some(block) => writer.block(&block),
-            None => writer.block(&snapshot_block(call, snapshot.meta, number).await?),
-        };
+        let pages = writer.block(&snapshot_block(call, snapshot.meta, number).await?);
         send(pages.map_err(|_| error::UNEXPECTED_REPLY)?).await;
     }
     send(writer.finish().map_err(|_| error::UNEXPECTED_REPLY)?.1).await;
@@ -193,31 +190,19 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     Ok(())
 }
 
-/// Converts a snapshot without sending it. Returns its layout, its length without the checksum, and its first block.
-async fn measure_database(
-    call: &Call,
-    meta: SnapshotMeta,
-    mut writer: Writer,
-) -> Result<(Layout, u64, Option<Bytes>), Error> {
+/// Converts a snapshot without sending it. Returns its layout, and its length without the checksum.
+async fn measure_database(call: &Call, meta: SnapshotMeta, mut writer: Writer) -> Result<(Layout, u64), Error> {
     let mut length = 0;
-    let mut first_block = None;
     for number in 0..meta.blocks() {
-        // The member keeps a snapshot only while a copy of it is in progress. So read the first block of the second
-        // pass before this pass ends.
-        if number + 1 == meta.blocks() {
-            first_block = Some(snapshot_block(call, meta, 0).await?);
-            call.charge_memory(meta.bytes_of(0));
-        }
         let pages = writer.block(&snapshot_block(call, meta, number).await?);
         length += pages.map_err(|_| error::UNEXPECTED_REPLY)?.len() as u64;
     }
-    call.release_memory(first_block.as_ref().map_or(0, Bytes::len));
     let (layout, last_pages) = writer.finish().map_err(|_| error::UNEXPECTED_REPLY)?;
     length += (layout.first_pages.len() + last_pages.len()) as u64;
-    Ok((layout, length, first_block))
+    Ok((layout, length))
 }
 
-/// Waits until this member has a snapshot at `revision` or later.
+/// Waits until this member has a snapshot at `revision` or later. The member keeps that snapshot until the call ends.
 async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnapshot, Error> {
     let mut index_min = None;
     let mut last_written = None;
@@ -227,7 +212,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
             call.with_member_status(|member| (member.status.revision, member.status.applied));
         if member_revision >= revision && applied > Index(0) {
             let above = *index_min.get_or_insert(applied);
-            match call.query_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
+            match call.request_download(above).await? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => return Ok(*snapshot),
                 ClientResponse::Snapshot { written, .. } if last_written.replace(written) != Some(written) => {
                     deadline = call.now() + call.limits().wait_timeout;
@@ -248,8 +233,7 @@ async fn snapshot_block(call: &Call, meta: SnapshotMeta, number: u64) -> Result<
             ClientResponse::SnapshotBlock { payload, .. } => return Ok(payload),
             ClientResponse::Rejected { rejection: Rejection::Overloaded { .. }, .. } => call.sleep(RETRY_DELAY).await,
             ClientResponse::Rejected { rejection, .. } => return Err(rejection.into()),
-            // A newer snapshot has replaced this one.
-            _ => return Err(error::SNAPSHOT_REPLACED),
+            _ => return Err(error::SNAPSHOT_DROPPED),
         }
     }
 }

@@ -233,6 +233,18 @@ fn a_snapshot_call_times_out_only_if_the_member_makes_no_progress() {
 }
 
 #[test]
+fn a_connection_that_downloads_a_snapshot_may_pause() {
+    let mut world = World { snapshot_bytes: 1_100_000, ..World::new() };
+    let mut call = world.open("/etcdserverpb.Maintenance/Snapshot", &[]);
+    call.send(&SnapshotRequest {});
+    // This stream is stalled whatever the size of the client's flow control window.
+    let _without_request = world.open("/etcdserverpb.KV/Range", &[]);
+    world.run();
+    assert!(world.gateway.has_download(CONNECTION));
+    assert_eq!(world.gateway.deadline_of(CONNECTION), None);
+}
+
+#[test]
 fn only_a_stalled_stream_times_out() {
     let mut world = World::new();
     let deadline = |world: &World| world.gateway.deadline_of(CONNECTION);

@@ -33,6 +33,11 @@ pub(crate) const FIRST_TIMEOUT: Nanos = Nanos::secs(1);
 /// The maximum number of new connections after a hang-up. Each lets a load balancer choose another member.
 const RECONNECTS_MAX: usize = 8;
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A connection that waits reads the clock at least this often.
+const CLOCK_INTERVAL: Nanos = Nanos::millis(250);
+/// If more time lies between two readings of the clock, this process was not waiting for the node. It may have been
+/// suspended, for example.
+const ABSENCE_MIN: Nanos = Nanos::millis(500);
 
 /// A node's client address, and how to connect to it. Converting an address with `From` gives a target without TLS.
 #[derive(Clone, Debug)]
@@ -197,6 +202,8 @@ pub struct DirectConnection {
     tls: Option<Session>,
     clock: Clock,
     deadline: Time,
+    /// When the time until the deadline was last computed.
+    checked_at: Time,
 }
 
 impl DirectConnection {
@@ -224,12 +231,22 @@ impl DirectConnection {
 
     /// Sets the deadline for all further requests to `timeout` from now.
     pub fn set_timeout(&mut self, timeout: Nanos) {
-        self.deadline = self.clock.now() + timeout;
+        self.checked_at = self.clock.now();
+        self.deadline = self.checked_at + timeout;
     }
 
     /// Whether the timeout has passed.
     pub fn has_timed_out(&mut self) -> bool {
-        self.clock.now() >= self.deadline
+        self.update_time_left() == Nanos::ZERO
+    }
+
+    /// The time until the deadline. A period in which this process did not run moves the deadline, because it says
+    /// nothing about the node, whose response may be waiting in the socket.
+    fn update_time_left(&mut self) -> Nanos {
+        let now = self.clock.now();
+        let elapsed = now.since(std::mem::replace(&mut self.checked_at, now));
+        self.deadline = self.deadline + Nanos(elapsed.0.saturating_sub(ABSENCE_MIN.0));
+        self.deadline.since(now)
     }
 
     fn open(Target { address, tls }: &Target, timeout: Nanos) -> Result<Self, MemberError> {
@@ -238,7 +255,8 @@ impl DirectConnection {
         let socket = connect_until(address, &mut clock, deadline)?;
         socket.set_nodelay(true)?;
         let tls = tls.as_ref().map(|tls| tls.session(&address.to_string())).transpose();
-        Ok(Self { socket, tls: tls?, clock, deadline })
+        let checked_at = clock.now();
+        Ok(Self { socket, tls: tls?, clock, deadline, checked_at })
     }
 
     /// Logs in with the default credentials, if any, and requests the member list. The response arrives only after the
@@ -314,11 +332,11 @@ impl DirectConnection {
     /// Reads at least one byte from the socket. Fails if the deadline passes first.
     fn read(&mut self, scratch: &mut [u8]) -> Result<usize, MemberError> {
         loop {
-            let time_left = until(self.clock.now(), self.deadline);
-            if time_left.is_zero() {
+            let time_left = self.update_time_left();
+            if time_left == Nanos::ZERO {
                 return Err(MemberError::TimedOut);
             }
-            match self.socket.set_read_timeout(Some(time_left)) {
+            match self.socket.set_read_timeout(Some(time_left.min(CLOCK_INTERVAL).into())) {
                 // macOS rejects socket options after a reset. The read then returns at once, with the member's last
                 // response or with the real error.
                 Err(error) if cfg!(target_os = "macos") && error.kind() == io::ErrorKind::InvalidInput => {}
@@ -326,8 +344,9 @@ impl DirectConnection {
             }
             return match self.socket.read(scratch) {
                 Ok(0) => Err(MemberError::Closed),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(MemberError::TimedOut),
+                Err(error) if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {
+                    continue;
+                }
                 result => Ok(result?),
             };
         }

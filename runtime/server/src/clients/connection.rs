@@ -4,7 +4,7 @@ use super::native::NativeState;
 use crate::gateway::{RemoteClient, Scope};
 use iosdb_core::{Caller, Time, wire::MAGIC};
 use iosdb_net::{NATIVE_ALPN, Pipe, PipeError, TlsError};
-use std::net::SocketAddr;
+use std::{io, net::SocketAddr, time::Duration};
 
 /// A socket that a listener has accepted.
 pub(crate) struct Accepted {
@@ -48,6 +48,8 @@ pub(super) struct Connection {
     /// The head of an HTTP request, or the HTTP/2 preface, has arrived. See
     /// [`crate::gateway::Gateway::has_identified_protocol`].
     pub(super) has_http_head: bool,
+    /// The client downloads a snapshot, so it [may stop reading](Connection::allow_pauses) for long.
+    pub(super) may_pause: bool,
     /// The connection's first request must arrive by this time.
     pub(super) identify_deadline: Time,
     /// The bytes received in a TLS handshake that is not complete. The TLS session may hold all of them.
@@ -78,6 +80,7 @@ impl Connection {
             listener_scope,
             is_over_limit: false,
             has_http_head: false,
+            may_pause: false,
             identify_deadline: now,
             handshake_bytes: 0,
             opened_at: now,
@@ -88,6 +91,17 @@ impl Connection {
             charged_bytes: 0,
             charged_unidentified_bytes: 0,
         }
+    }
+
+    /// Lets a client that downloads a snapshot stop reading for as long as a native client may be idle. The kernel's
+    /// timeout is lifted, because it also applies to a client that is alive and has no room for more data. Keepalive
+    /// probes and failed retransmissions still reveal a client that is gone.
+    pub(super) fn allow_pauses(&mut self) -> io::Result<()> {
+        if !self.may_pause {
+            self.may_pause = true;
+            self.pipe.set_timeout(Duration::ZERO)?;
+        }
+        Ok(())
     }
 
     /// Chooses the protocol once the first byte has arrived, and returns the bytes read so far. One byte is enough:

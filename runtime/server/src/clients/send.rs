@@ -43,6 +43,11 @@ impl Clients {
             inputs.retain(|input| !matches!(input, Input::Client { connection, .. } if *connection == id));
             return self.close(now, id, reason, inputs);
         }
+        if let ClientResponse::Snapshot { snapshot: Some(_), .. } = response
+            && let Err(error) = connection.allow_pauses()
+        {
+            return self.close(now, id, &error.to_string(), inputs);
+        }
         connection.pipe.push(frame);
         connection.active_at = now;
         mark_unsent(&mut self.unsent, id, connection);
@@ -122,6 +127,9 @@ impl Clients {
             if !connection.has_http_head && self.gateway.has_identified_protocol(id) {
                 connection.has_http_head = true;
                 self.table.on_identified(id, &*self.gateway).map_err(|error| error.to_string())?;
+            }
+            if let Some(connection) = self.table.get_mut(id).filter(|_| self.gateway.has_download(id)) {
+                connection.allow_pauses().map_err(|error| error.to_string())?;
             }
             self.table.schedule(id, &*self.gateway);
         }

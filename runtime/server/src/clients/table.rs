@@ -14,7 +14,8 @@
 //!
 //! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`]. After
 //! that, a native connection is allowed to be silent for [`ClientLimits::idle`]. An HTTP connection may be silent
-//! forever, because it can be evicted. The gateway sets the timeouts of its requests.
+//! forever, because it can be evicted. The gateway sets the timeouts of its requests. A client that
+//! downloads a snapshot may stop reading for [`ClientLimits::idle`], in any protocol.
 //!
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
 //! queue up; when they reach [`QUEUE_MAX`] bytes, its connection is closed. After each loop iteration, all connections
@@ -467,10 +468,13 @@ impl Table {
             _ if !connection.is_identified() => {
                 Some((connection.identify_deadline, "it sent no complete request in time"))
             }
-            Protocol::Native(_) if idle_limit == Nanos::ZERO => None,
-            Protocol::Native(_) => after(idle_limit, "it was idle for too long"),
+            Protocol::Closing { .. } if connection.pipe.queued_bytes() == 0 => {
+                after(CLOSE_TIMEOUT, "its last response has been sent")
+            }
+            _ if connection.may_pause || matches!(connection.protocol, Protocol::Native(_)) => {
+                after(idle_limit, "it was idle for too long").filter(|_| idle_limit > Nanos::ZERO)
+            }
             _ if connection.pipe.queued_bytes() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
-            Protocol::Closing { .. } => after(CLOSE_TIMEOUT, "its last response has been sent"),
             _ => gateway.deadline_of(id).map(|deadline| (deadline, "its request took too long")),
         }
     }

@@ -269,6 +269,7 @@ impl Gateway for StoreGateway {
         fn has_identified_protocol(&; id: ConnectionId) -> bool;
         fn is_busy(&; id: ConnectionId) -> bool;
         fn has_active_call(&; id: ConnectionId) -> bool;
+        fn has_download(&; id: ConnectionId) -> bool;
         fn has_had_user(&; id: ConnectionId) -> bool;
         fn last_caller(&; id: ConnectionId) -> Option<&Caller>;
         fn deadline_of(&; id: ConnectionId) -> Option<Time>;
