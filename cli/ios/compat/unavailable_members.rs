@@ -108,8 +108,12 @@ impl ClusterWithVictim {
                 assert_success(&command.args(arguments).args(["--endpoints", &native_endpoint]).output().unwrap());
             }
         });
-        assert_success(&self.etcdctl(&[self.victim], &["endpoint", "status"]).output().unwrap());
+        assert!(self.cluster.status(self.victim).is_some());
         assert_eq!(http::get(self.cluster.http_address(self.victim), "/readyz").0, 503, "the member has recovered");
+    }
+
+    fn has_etcd_status(&self) -> bool {
+        self.etcdctl(&[self.victim], &["endpoint", "status"]).output().unwrap().status.success()
     }
 
     /// Checks that `etcdctl snapshot save` fails with an explanation, instead of retrying until its timeout. It
@@ -146,6 +150,7 @@ fn clients_avoid_a_member_that_catches_up_after_a_restart() {
     setup.restart_victim_behind_slow_link();
     setup.check_clients_are_served();
     setup.check_watchers_are_served();
+    assert!(!setup.has_etcd_status(), "the member cannot know yet what it has served before its restart");
 }
 
 #[test]
@@ -157,6 +162,7 @@ fn clients_avoid_a_member_that_falls_behind() {
     setup.check_watchers_are_served();
     setup.await_far_behind_victim();
     setup.check_clients_are_served();
+    assert!(setup.has_etcd_status());
     setup.check_snapshot_is_rejected();
 }
 
@@ -165,6 +171,7 @@ fn clients_avoid_a_member_that_is_cut_off_but_operators_can_back_it_up() {
     let setup = ClusterWithVictim::start();
     setup.set_links_of_victim(LinkConditions { delivery: Delivery::Drop, ..LinkConditions::default() });
     setup.check_clients_are_served();
+    assert!(setup.has_etcd_status());
     let file = setup.cluster.root.path().join("survivor.db");
     assert_success(&setup.etcdctl(&[setup.victim], &["snapshot", "save"]).arg(file).output().unwrap());
 }

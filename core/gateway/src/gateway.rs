@@ -725,6 +725,7 @@ impl Gateway {
     /// member is starting. During that time, calls are rejected, and HTTP/2 connections are closed.
     pub fn run_iteration_while_starting(&mut self, now: Time) {
         self.call_counts.now = now;
+        self.calls.advance_revision_floor(now);
         let mut conversion_budget = self.limits.work_per_turn as Work;
         let mut call_budget = self.limits.work_per_turn as Work;
         let mut unauthenticated_budget = self.limits.work_per_turn as Work;

@@ -110,9 +110,9 @@ impl Call {
         })
     }
 
-    /// The header of a reply, with the latest revision that this member has applied.
+    /// The header of a reply, with the [revision of this member](Call::local_revision).
     pub fn local_header(&self) -> Option<ResponseHeader> {
-        self.header(self.with_member_status(|member| member.status.revision))
+        self.header(self.local_revision())
     }
 
     // ---- Work.

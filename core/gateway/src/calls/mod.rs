@@ -18,6 +18,7 @@ mod inbox;
 mod injection;
 mod long_replies;
 mod requests;
+mod revision_floor;
 mod state;
 mod unavailable;
 
@@ -39,7 +40,7 @@ use crate::{
     passwords::{PasswordJob, PasswordResult},
     rejections::Limit,
     service_counts::ServiceCounts,
-    sessions::{StoreRequest, belongs_to_session, watch_connection},
+    sessions::{StoreRequest, belongs_to_session, empty_request, watch_connection},
     status::MemberStatus,
     version::Version,
 };
@@ -205,6 +206,7 @@ impl Calls {
         let compaction = self.compactor.as_mut().and_then(|compactor| compactor.check(now, &member));
         let mut shared = self.shared.borrow_mut();
         shared.now = now;
+        shared.floor.observe(&member);
         shared.member = Some(member);
         if let Some(revision) = compaction {
             let payload = encode_list(&[Operation::Compact { revision }]).into();
@@ -236,6 +238,20 @@ impl Calls {
         }
     }
 
+    /// Starts the linearizable read that yields the [revision floor](revision_floor), once the member can serve it.
+    pub fn advance_revision_floor(&mut self, now: Time) {
+        let caller = if self.is_auth_enabled() { Caller::member() } else { Caller::ANONYMOUS };
+        let shared = &mut *self.shared.borrow_mut();
+        let can_serve = shared.member.as_ref().is_some_and(|member| member.unavailability.is_none());
+        if shared.floor.begin_read_if_due(now, can_serve) {
+            let execution_mode = ExecutionMode::Read(ReadMode::Leader);
+            let deadline = now + shared.request_timeout(Nanos::ZERO);
+            let id = shared.new_request(Recipient::RevisionFloor);
+            let request = StoreRequest { execution_mode, caller, payload: empty_request(), deadline, is_urgent: true };
+            shared.sessions.submit(now, id, request);
+        }
+    }
+
     fn unavailable_since(&self) -> Option<Time> {
         Some(self.shared.borrow().member.as_ref()?.unavailability?.since)
     }
@@ -253,7 +269,7 @@ impl Calls {
         let compaction = self.compactor.as_ref().map(Compactor::deadline);
         [shared.timers.first().map(|(time, _)| *time), leader_check, compaction, shared.sessions.deadline()]
             .into_iter()
-            .chain([shared.passwords.deadline, self.unavailability_wakeup()])
+            .chain([shared.passwords.deadline, self.unavailability_wakeup(), shared.floor.deadline()])
             .flatten()
             .min()
     }
@@ -493,6 +509,10 @@ impl Calls {
                 let has_compacted = error::result_of(outcome)
                     .is_ok_and(|(_, reply)| matches!(Reply::decode(&reply), Ok(Reply::Outcomes(_))));
                 self.compactor.iter_mut().for_each(|compactor| compactor.finish(shared.now, has_compacted));
+            }
+            (Some(Recipient::RevisionFloor), Completion::Store(outcome)) => {
+                let now = shared.now;
+                shared.floor.finish_read(now, error::result_of(outcome).ok().map(|(revision, _)| revision));
             }
             (Some(Recipient::Call(call)), completion) => {
                 if let Some(task) = self.tasks.get(&call) {

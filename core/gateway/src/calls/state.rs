@@ -1,6 +1,6 @@
 //! The state that all calls share with their scheduler.
 
-use super::{identity::CachedToken, injection::Traffic, long_replies::LongReplyPermits};
+use super::{identity::CachedToken, injection::Traffic, long_replies::LongReplyPermits, revision_floor::RevisionFloor};
 use crate::{
     error::Error,
     ids::{CallId, HttpRequestId, RequestId},
@@ -47,6 +47,7 @@ pub(super) enum Recipient {
     /// denial as the write but does not enter the log.
     UnauthenticatedWrite(HttpRequestId),
     Compactor,
+    RevisionFloor,
 }
 
 /// The work accounting for one poll of a call.
@@ -67,6 +68,7 @@ pub(super) struct SharedCallState {
     pub version: Version,
     /// `None` while the member is starting.
     pub member: Option<MemberStatus>,
+    pub floor: RevisionFloor,
     /// Set while [`super::Calls::stop`] runs.
     pub is_stopping: bool,
     pub limits: Limits,
@@ -98,6 +100,7 @@ impl SharedCallState {
             peer_scheme: "http",
             version: Version::default(),
             member: None,
+            floor: RevisionFloor::default(),
             is_stopping: false,
             limits,
             sessions: Sessions::new(limits, reached_limits.clone(), seed),

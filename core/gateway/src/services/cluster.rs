@@ -27,7 +27,7 @@ const PROPOSAL_INTERVAL: Nanos = Nanos::millis(250);
 pub async fn members(call: &Call, request: MemberListRequest) -> Result<MemberListResponse, Error> {
     let revision = match request.linearizable {
         true => call.current_revision().await?,
-        false => call.with_member_status(|member| member.status.revision),
+        false => call.local_revision(),
     };
     Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &local_membership(call).await?) })
 }

@@ -94,6 +94,9 @@ async fn read_first_page(
     request: &RangeRequest,
     strategy: ReadStrategy,
 ) -> Result<(Revision, PartialRange), Error> {
+    if request.serializable {
+        call.wait_for_local_state().await?;
+    }
     let mut operations = Vec::new();
     ranges::encode_operations(request, strategy, &mut operations);
     let mode = ranges::read_mode(request.serializable);
@@ -234,6 +237,9 @@ pub(super) async fn execute_transaction(
     strategy: ReadStrategy,
 ) -> Result<(Revision, PartialTxn), Error> {
     let (mode, payload) = transactions::encode(transaction, has_overlap, strategy, compacted_revision(call));
+    if mode == ranges::read_mode(true) {
+        call.wait_for_local_state().await?;
+    }
     let (revision, reply) = call.execute(mode, payload).await?;
     Ok((revision, transactions::decode_result(transaction, strategy, revision, &reply)?))
 }

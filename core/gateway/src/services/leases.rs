@@ -189,6 +189,7 @@ async fn read_lease(
 }
 
 pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<(), Error> {
+    call.wait_for_local_state().await?;
     let mut pages = Vec::new();
     let mut from = LeaseId::NONE;
     let header = loop {

@@ -32,6 +32,7 @@ const TRANSFER_RETRY_TIMEOUT: Nanos = Nanos::secs(3);
 const BLOB_BYTES_MAX: usize = 1 << 20;
 
 pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Error> {
+    call.wait_for_revision_floor().await?;
     Ok(call.with_member_status(|member| {
         let status = &member.status;
         let no_leader = status.leader.is_none().then(|| error::NO_LEADER.text.into_owned());
@@ -91,6 +92,7 @@ pub async fn move_leader(call: &Call, transfer: MoveLeaderRequest) -> Result<Mov
 ///
 /// Returns the hash, the hashed revision and the current revision.
 async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revision), Error> {
+    call.wait_for_local_state().await?;
     let mut hash = crc32fast::Hasher::new();
     // Hash a constant first: the CRC of empty input is 0, which clients treat as a missing hash.
     hash.update(b"keys");

@@ -96,6 +96,7 @@ struct WatchStream<'c> {
 
 pub async fn watch(call: &Call) -> Result<(), Error> {
     call.wait_until_caught_up().await?;
+    call.wait_for_local_state().await?;
     let mut stream = WatchStream {
         call,
         watches: BTreeMap::new(),

@@ -84,6 +84,8 @@ fn a_full_store_keeps_a_sixteenth_of_a_large_quota_for_the_history() {
 #[test]
 fn nothing_is_proposed_while_a_compaction_is_in_flight_or_there_is_no_leader() {
     let mut world = world_with(Retention { store_bytes: 10_000, ..Retention::default() });
+    world.run();
+    world.requests.clear();
     world.leader = None;
     write_for(&mut world, 20);
     assert!(world.requests.is_empty());

@@ -25,6 +25,7 @@ fn the_wait_for_a_watcher_that_does_not_read_is_timed() {
     let watcher = ConnectionId(9);
     let mut world = World::new();
     world.set_limits(Limits { output_bytes_max: 1000, unread_bytes_max: 1000, ..Limits::default() });
+    world.run();
     world.gateway.connect(watcher);
     let body = r#"{"create_request": {"key": "aw=="}}"#;
     let request = format!("POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len());

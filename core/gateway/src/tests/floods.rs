@@ -113,6 +113,7 @@ fn unread_responses_of_h2_count_as_memory() {
 fn input_that_has_piled_up_behind_blocked_requests_is_parsed_over_many_iterations() {
     const CONNECTIONS: u64 = 50;
     let world = &mut world_with_auth();
+    world.run();
     let blocked_request = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let unknown_methods = b"GET /v3/none HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(1000);
     for connection in (0..CONNECTIONS).map(|number| ConnectionId(FLOOD.0 + number)) {

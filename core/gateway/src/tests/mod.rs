@@ -100,7 +100,18 @@ struct World {
 type CodeAndText = (Code, String);
 
 impl World {
+    /// A world whose gateway has completed its first read of the cluster's revision.
     fn new() -> Self {
+        let mut world = Self::starting();
+        world.gateway.run_iteration(world.now, world.member());
+        world.serve_requests();
+        world.gateway.run_iteration(world.now, world.member());
+        world.requests.clear();
+        world
+    }
+
+    /// A world whose gateway has not run yet.
+    fn starting() -> Self {
         let mut gateway = Gateway::new("http", Limits::default(), 1);
         gateway.connect(CONNECTION);
         Self {

@@ -5,9 +5,10 @@ use crate::{
     Code,
     messages::{
         etcdserverpb::{
-            LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
-            PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
-            WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+            LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, MemberListResponse,
+            PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, SnapshotRequest, SnapshotResponse,
+            StatusRequest, StatusResponse, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+            request_op::Request, watch_request::RequestUnion,
         },
         v3lockpb::{LockRequest, LockResponse},
     },
@@ -190,6 +191,71 @@ fn unavailable_member_still_serves_its_status_and_serializable_reads() {
         let range = RangeRequest { key: bytes("k"), serializable: true, ..Default::default() };
         let mut get = world.start("/etcdserverpb.KV/Range", GO_CLIENT, &range);
         assert_eq!(get.next::<RangeResponse>(&mut world).unwrap().count, 1);
+    }
+}
+
+/// Starts each call that shows the member's own state without asking the leader. The first is `Status`.
+fn start_local_calls(world: &mut World, headers: Headers) -> Vec<TestCall> {
+    let range = RangeRequest { key: bytes("k"), serializable: true, ..Default::default() };
+    let read = RequestOp { request: Some(Request::RequestRange(range.clone())) };
+    vec![
+        world.start("/etcdserverpb.Maintenance/Status", headers, &()),
+        world.start("/etcdserverpb.Maintenance/HashKV", headers, &()),
+        world.start("/etcdserverpb.Maintenance/Hash", headers, &()),
+        world.start("/etcdserverpb.Lease/LeaseLeases", headers, &()),
+        world.start("/etcdserverpb.KV/Range", headers, &range),
+        world.start("/etcdserverpb.KV/RangeStream", headers, &range),
+        world.start("/etcdserverpb.KV/Txn", headers, &TxnRequest { success: vec![read], ..Default::default() }),
+    ]
+}
+
+#[test]
+fn member_that_has_just_started_shows_no_revision_before_it_has_that_of_the_cluster() {
+    let mut leader = World::new();
+    leader.put("k", "v");
+    for reason in [Unavailable::Starting, Unavailable::CatchingUp] {
+        let mut world = World::starting();
+        world.leader_store = Some(leader.store.clone());
+        world.become_unavailable(reason);
+        let calls = start_local_calls(&mut world, GO_CLIENT);
+        world.wait_millis(600);
+        for mut call in calls {
+            assert_eq!(world.error_of(&mut call), retry_elsewhere_error(), "{reason:?}");
+        }
+        let members: MemberListResponse = world.call("/etcdserverpb.Cluster/MemberList", &()).unwrap();
+        assert_eq!(members.header.unwrap().revision, 0);
+
+        let mut status = start_local_calls(&mut world, OTHER_CLIENT).remove(0);
+        world.unavailability = None;
+        world.wait_millis(50);
+        assert_eq!(status.next::<StatusResponse>(&mut world).unwrap().header.unwrap().revision, 2);
+    }
+}
+
+#[test]
+fn member_that_has_dropped_its_state_shows_no_lower_revision() {
+    let mut world = World::new();
+    world.put("k", "v");
+    let store = std::mem::take(&mut world.store);
+    world.become_unavailable(Unavailable::CatchingUp);
+    let mut status = start_local_calls(&mut world, OTHER_CLIENT).remove(0);
+    world.wait_millis(1000);
+    assert_eq!(world.error_of(&mut status), None);
+    world.store = store;
+    world.wait_millis(50);
+    assert_eq!(status.next::<StatusResponse>(&mut world).unwrap().header.unwrap().revision, 2);
+}
+
+#[test]
+fn restarted_survivor_serves_its_data_but_not_its_status() {
+    let mut world = World::starting();
+    world.become_unavailable(Unavailable::Starting);
+    let mut calls = start_local_calls(&mut world, OTHER_CLIENT);
+    world.wait_millis(3050);
+    let no_leader = Some((Code::Unavailable, "etcdserver: no leader".to_owned()));
+    assert_eq!(world.error_of(&mut calls.remove(0)), no_leader);
+    for mut call in calls {
+        assert!(call.next::<()>(&mut world).is_some(), "{:?}", call.failure());
     }
 }
 

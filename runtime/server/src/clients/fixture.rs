@@ -260,6 +260,11 @@ impl Fixture {
     /// Queues a native response whose payload is `bytes` long.
     pub fn reply(&mut self, connection: ConnectionId, bytes: usize) {
         let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from(vec![7; bytes]) };
+        self.respond(connection, response);
+    }
+
+    /// Passes on a response of the node.
+    pub fn respond(&mut self, connection: ConnectionId, response: ClientResponse) {
         self.clients.reply(self.now, connection, response, &mut self.inputs);
     }
 

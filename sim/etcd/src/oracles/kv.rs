@@ -47,7 +47,7 @@ fn executed_leaves<'a>(request: &'a Request, response: &'a Response) -> Vec<(&'a
     pairs.flat_map(|(request, response)| executed_leaves(request, response)).collect()
 }
 
-fn is_serializable(request: &Request) -> bool {
+pub(super) fn is_serializable(request: &Request) -> bool {
     let leaves = leaf_requests(request);
     !leaves.is_empty() && leaves.iter().all(|leaf| matches!(leaf, Request::RequestRange(range) if range.serializable))
 }

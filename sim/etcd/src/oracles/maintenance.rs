@@ -76,8 +76,10 @@ impl EtcdCheck {
         Ok(())
     }
 
-    pub(super) fn check_status(&mut self, event: &Event<'_>, reply: Reply<StatusResponse>) -> Verdict {
+    pub(super) fn check_status(&mut self, event: &Event<'_>, floor: i64, reply: Reply<StatusResponse>) -> Verdict {
         let status: StatusResponse = or_check_failure!(reply);
+        let revision = revision_of(status.header)?;
+        ensure!(revision >= floor, "the status shows revision {revision}, although the member had to reach {floor}");
         let reports_no_leader = status.errors.iter().any(|error| Reason::of(error) == Reason::NoLeader);
         let is_valid_leader = status.leader <= u64::from(event.scenario.cluster.nodes);
         ensure!(

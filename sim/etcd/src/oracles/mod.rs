@@ -77,6 +77,8 @@ pub struct EtcdCheck {
     calls: BTreeMap<(u8, u32), Call>,
     /// Whether any member has installed a snapshot.
     has_installed_snapshot: bool,
+    /// For each member: the highest revision that it has served, or that the cluster had when the member last started.
+    revision_floors: BTreeMap<NodeId, i64>,
 }
 
 /// A call, and what its stream has delivered so far.
@@ -95,6 +97,8 @@ struct Call {
     last_modified: (i64, i64),
     /// For `Snapshot`: the number of remaining bytes that the last reply has reported.
     remaining_bytes: Option<u64>,
+    /// The member's entry in [`EtcdCheck::revision_floors`] when the call began.
+    revision_floor: i64,
 }
 
 impl EtcdCheck {
@@ -112,6 +116,15 @@ impl EtcdCheck {
                 }
             }
             Kind::NodeEvent { node_event: NodeEvent::Installed { .. }, .. } => self.has_installed_snapshot = true,
+            Kind::MemberStarting(id) => _ = self.revision_floors.insert(id, executed_revision(event)),
+            Kind::Replied {
+                id,
+                response: ClientResponse::Written { revision, .. } | ClientResponse::Read { revision, .. },
+                ..
+            } => {
+                let floor = self.revision_floors.entry(id).or_default();
+                *floor = revision.0.cast_signed().max(*floor);
+            }
             Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
             Kind::Replied { id, connection, response: ClientResponse::Rejected { rejection, .. } }
                 if is_gateway(connection) =>
@@ -192,6 +205,7 @@ impl EtcdCheck {
             pairs: Some(Vec::new()),
             last_modified: (0, 0),
             remaining_bytes: None,
+            revision_floor: self.revision_floors.get(&context.node).copied().unwrap_or(0),
         };
         self.calls.insert((context.client, context.id), call);
     }
@@ -271,7 +285,7 @@ impl EtcdCheck {
             Query::ListMembers { linearizable } => self.check_member_list(event, context, *linearizable, decode(reply)),
             Query::Promote(node) => self.check_promotion(event, *node, decode(reply)),
             Query::Remove(node) => self.check_removal(event, *node, decode(reply)),
-            Query::Status => self.check_status(event, decode(reply)),
+            Query::Status => self.check_status(event, call.revision_floor, decode(reply)),
             Query::Snapshot => self.check_snapshot(context, &mut call.remaining_bytes, decode(reply)),
             Query::Hash => self.check_latest_hash(decode(reply)),
             Query::HashKv(revision) => self.check_hash_kv(*revision, decode(reply)),

@@ -8,7 +8,9 @@
 //! - A member without a leader rejects new calls, so that clients can try other members. `docs/reference/faults.md`
 //!   says how soon, and with which error. Both depend on the client. No member rejects a call sooner than that.
 
-use super::{Call, CallOptions, Context, EtcdCheck, Failure, Query, Reason, ensure, leases::queue_name};
+use super::{
+    Call, CallOptions, Context, EtcdCheck, Failure, Query, Reason, ensure, kv::is_serializable, leases::queue_name,
+};
 use iosdb_core::{
     Nanos, NodeId, Time, Unavailability, Unavailable, client::ClientOptions, message::Rejection, service::Watchable,
 };
@@ -164,9 +166,7 @@ impl EtcdCheck {
         let availability = event.availability();
         let Some(member) = event.cluster.node(node) else { return Ok(()) };
         let call = &self.calls[&(client, id)];
-        // A new watch stream waits until its member has caught up, or until it is rejected.
-        let is_new_watch = matches!(call.query, Query::Watch) && call.replies == 0;
-        let is_excused = is_new_watch
+        let is_excused = may_wait_for_catch_up(call)
             && self.delay_causes.get(&node).is_some_and(|delay_causes| delay_causes.is_unavailable)
             || limits_resources(event.scenario)
             || availability.undisturbed_since(node) >= event.now
@@ -249,6 +249,16 @@ impl EtcdCheck {
 fn may_have_timed_out(event: &Event<'_>, context: &Context) -> bool {
     let timeout = REQUEST_TIMEOUT.min(event.scenario.cluster.gateway_limits.stall_timeout);
     event.now.since(context.began_at).times(2) >= timeout || !event.scenario.has_steady_clocks(5000)
+}
+
+/// Whether the call shows its member's own state, and so waits until the member has caught up or rejects it.
+fn may_wait_for_catch_up(call: &Call) -> bool {
+    let is_local = match &call.query {
+        Query::Watch | Query::Status | Query::Hash | Query::HashKv(_) | Query::ListLeases => true,
+        Query::Kv(request) | Query::RangeStream(request) => is_serializable(request),
+        _ => false,
+    };
+    is_local && call.replies == 0
 }
 
 /// Whether the gateway polls its member for this call, or delays it to slow down the guessing of passwords.

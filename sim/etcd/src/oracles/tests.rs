@@ -192,3 +192,19 @@ fn console_replies_must_not_contain_invented_entries() {
         assert_eq!(accepts("/iospb", &Query::WhoAmI, reply), is_right);
     }
 }
+
+#[test]
+fn a_status_must_not_show_a_lower_revision_than_the_member_has_served() {
+    let verdict_for = |shown| {
+        // With this path, the oracle does not compare the header with the model, which is at revision 1.
+        let mut call = PendingCall::new("/iospb", &Query::Status);
+        let response = &ClientResponse::Read { tag: 1, revision: Revision(2), payload: Bytes::new() };
+        call.observe(Kind::Replied { id: NodeId(0), connection: ConnectionId(1), response });
+        call.observe_etcd(EtcdEvent::Called { context: call.context, query: Query::Status });
+        let header = Some(pb::ResponseHeader { member_id: 1, revision: shown, ..Default::default() });
+        let sizes = pb::StatusResponse { db_size: 1, db_size_in_use: 1, db_size_quota: 1, ..Default::default() };
+        let status = pb::StatusResponse { header, leader: 1, ..sizes };
+        call.receive_reply(Ok(status.encode_to_vec().into()))
+    };
+    assert_eq!([1, 2].map(verdict_for), [Some(Oracle::Etcd), None]);
+}

@@ -202,7 +202,7 @@ fn member_reports_readiness_only_once_it_serves_requests() {
         let start = |member| hosts.start(member, &[0, 1], "--election-timeout 3000");
         let _first = start(0);
         eventually("the member answers", || {
-            send_request(hosts.plaintext_address(0), "POST /v3/maintenance/status", "", b"{}").status == 200
+            send_request(hosts.plaintext_address(0), "POST /v3/cluster/member/list", "", b"{}").status == 200
         });
         assert!(!hosts.log(0).contains(READY_LOG_TEXT) && !is_systemd_notified());
         let _second = start(1);

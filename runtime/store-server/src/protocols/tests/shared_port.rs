@@ -1,6 +1,6 @@
 //! Tests of several protocols at one address: protocol detection, and the limits that the protocols share.
 
-use super::{fixture_with, fixture_with_connections};
+use super::{fixture_with, fixture_with_connections, starting_fixture};
 use bytes::Bytes;
 use iosdb_core::{
     Input, Nanos,
@@ -149,7 +149,7 @@ fn metrics_address_serves_no_keys() {
 /// A member is "opening" while its node is still reading its state from disk.
 #[test]
 fn member_that_is_opening_serves_probes_and_rejects_requests() {
-    let mut fixture = fixture_with_connections(10);
+    let mut fixture = starting_fixture(ClientLimits::default());
     let paths = ["/livez", "/readyz", "/health", "/metrics", "/request/get/A", "/v3/kv/range"];
     let (pages, native, http2) = fixture.serve_while_opening(|address| {
         let send = |request: &[u8]| {
