@@ -36,6 +36,7 @@ use scratch::ScratchDirectory;
 use std::{
     ffi::OsString,
     fs,
+    io::ErrorKind,
     net::{Ipv4Addr, TcpListener},
     path::{Path, PathBuf},
 };
@@ -378,7 +379,8 @@ fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
                 cluster.base_port
             ),
         )),
-        Err(_) => write(text),
+        Err(error) if error.kind() == ErrorKind::NotFound => write(text),
+        Err(error) => Err(CommandError::system(&format!("read {}", path.display()), error)),
     }
 }
 
