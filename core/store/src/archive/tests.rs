@@ -191,6 +191,40 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
     assert!(matches!(resume(2000, &[put]).0, Err(ArchiveWriterError::Rejected(_))), "this member only lags");
 }
 
+#[test]
+fn an_archive_is_not_continued_after_a_gap_if_the_revision_has_fallen() {
+    let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+    // The archive ends at revision 5. The closure resumes it from a store that has made `requests` requests with ten
+    // changes each, and no longer has those changes. It returns the first error after the gap.
+    let resume = |requests| {
+        let mut store = Store::default();
+        store.set_wall_clock_time(UnixTime(1000), None);
+        let keys = [b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8", b"9"];
+        for _ in 0..requests {
+            store.apply(&context, &encode_list(&keys.map(|key| Operation::put(key, b"value"))), &mut Vec::new());
+        }
+        store.apply(&context, &encode_list(&[Operation::Backup(BackupRequest::Follow)]), &mut Vec::new());
+        let mut writer = ArchiveWriter::new(ArchiveOptions::default(), catalog(&[5], &[]), Time::ZERO, point(5).time);
+        let mut errors = Vec::new();
+        for now in [Time::ZERO, Time::ZERO + Nanos::secs(10)] {
+            for task in writer.poll(now) {
+                let mut reply = Vec::new();
+                match task {
+                    Task::Read(read) => store.query(&encode_list(&[Operation::Backup(read)]), &mut reply),
+                    Task::Write(write) => store.apply(&context, &encode_list(&[Operation::Backup(write)]), &mut reply),
+                    _ => continue,
+                }
+                let result = TaskResult { reply: Some(reply.into()), ..TaskResult::default() };
+                errors.extend(writer.finish(now, &task, Some(result)).err());
+            }
+        }
+        assert_eq!(errors[0], ArchiveWriterError::ChangesCompacted(point(5)));
+        errors.get(1).cloned()
+    };
+    assert_eq!(resume(3), Some(ArchiveWriterError::Diverged(point(5))));
+    assert_eq!(resume(4), None);
+}
+
 /// Returns a store to use as a base, the period of the later changes, and an encoded page with those changes. The page
 /// has each kind of change.
 fn base_and_page() -> (Store, Period, Vec<u8>) {

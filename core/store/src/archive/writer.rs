@@ -149,6 +149,9 @@ pub struct ArchiveWriter {
     may_have_diverged: bool,
     /// The last base, if it is ahead of the segments. The first read starts there, only to detect a divergence.
     unverified_base: Option<Point>,
+    /// Where the stream was left because the later changes were compacted. The cluster could not compare its changes
+    /// with the archive then, so only its revision can still show a divergence.
+    gap_start: Option<Point>,
     /// The position of the restorable state in the last report. `None` if that report failed or named no state.
     reported_position: Option<u64>,
     /// The end of the archive at the start, or at the last report. No earlier state is reported. Otherwise, while a
@@ -183,6 +186,7 @@ impl ArchiveWriter {
             needs_base_from: last.map(|last| last.position).filter(is_after_gap),
             may_have_diverged: last.is_some(),
             unverified_base: base.filter(|base| last.is_some_and(|last| last.position < base.position)),
+            gap_start: None,
             next_periodic_base: base
                 .map_or(now, |base| now + options.base_every - wall_clock_time.since(base.wall_clock_time())),
             base_retry_delay: options.retry_after,
@@ -347,6 +351,7 @@ impl ArchiveWriter {
                 self.open_segment = later_base.map(|base| Period { start: *base, end: *base });
                 self.timers.read = now;
                 self.may_have_diverged = false;
+                self.gap_start = Some(end);
                 Err(ArchiveWriterError::ChangesCompacted(end))
             }
             Err(ArchiveWriterError::Rejected(ExecutionError::TimeTooOld(_))) => Err(ArchiveWriterError::Diverged(end)),
@@ -358,6 +363,9 @@ impl ArchiveWriter {
         self.timers.write = now + self.options.segment_every;
         self.reported_position = reply.and(self.reported_position);
         if let Some(Page { end, .. }) = reply.map_or(Ok(None), decode_page)?.filter(|_| self.open_segment.is_none()) {
+            if let Some(archived) = self.gap_start.filter(|archived| archived.revision > end.revision) {
+                return Err(ArchiveWriterError::Diverged(archived));
+            }
             self.open_segment = Some(Period { start: end, end });
             self.needs_base_from = Some(end.position);
         }
