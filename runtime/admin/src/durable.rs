@@ -2,7 +2,10 @@
 //! directory entry, so the parent directory is synced too.
 
 use iosdb_server::GuardedPath;
-use rustix::fs::OFlags;
+use rustix::{
+    fs::{CWD, OFlags, RenameFlags, renameat_with},
+    io::Errno,
+};
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, ErrorKind},
@@ -44,6 +47,20 @@ pub fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
 pub fn create_ancestors(path: &Path) -> io::Result<()> {
     let ancestors: Vec<&Path> = path.ancestors().skip(1).filter(|ancestor| ancestor.file_name().is_some()).collect();
     ancestors.into_iter().rev().try_for_each(|directory| create_directory(directory, 0o777))
+}
+
+/// Renames a file, but fails with [`ErrorKind::AlreadyExists`] instead of replacing `new`. The caller syncs the
+/// directory.
+pub(crate) fn rename_to_new(old: &Path, new: &Path) -> io::Result<()> {
+    match renameat_with(CWD, old, CWD, new, RenameFlags::NOREPLACE) {
+        // Some file systems, such as NFS, cannot check and rename in one step.
+        Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => match fs::symlink_metadata(new) {
+            Ok(_) => Err(ErrorKind::AlreadyExists.into()),
+            Err(error) if error.kind() == ErrorKind::NotFound => fs::rename(old, new),
+            Err(error) => Err(error),
+        },
+        result => Ok(result?),
+    }
 }
 
 /// Removes the files `NAME.PID.part` that killed processes have left behind, if `is_ours` accepts `NAME`. A process

@@ -17,7 +17,7 @@ use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Keys,
     archive::{Catalog, NotRestorable, Object, Period, Plan, Replay, ReplayLimit},
-    files::backup::utc,
+    files::backup::{Head, utc},
 };
 use std::{collections::BTreeSet, io::Read, path::Path};
 
@@ -99,6 +99,9 @@ impl Archive {
         {
             return Err(UsageError::NoTimeline(self.location.to_string(), selected_cluster).into());
         }
+        if let Some(since) = backup.stale_since() {
+            (self.notify)(Notice::StaleBackup { file: &backup.file, since });
+        }
         Ok(backup)
     }
 
@@ -162,9 +165,15 @@ impl Archive {
                 file.date > date_at(end.wall_clock_time()) || is_archived && file.revision > Some(end.revision)
             })
         };
-        let last = self.backups.iter().rfind(is_newer);
-        let Some(SeriesFile { name, date, cluster: named_cluster, .. }) = last else { return Ok(None) };
-        let backup = self.read_backup(&self.location.join(name))?;
+        let mut candidates = self.backups.iter().rev().filter(is_newer);
+        let (SeriesFile { name, date, cluster: named_cluster, .. }, backup) = loop {
+            let Some(file) = candidates.next() else { return Ok(None) };
+            let backup = self.read_backup(&self.location.join(&file.name))?;
+            // A stale backup that is behind another one has a later date only because it was downloaded later.
+            if !backup.head.is_stale || self.backup_ahead_of(&backup.head).is_none() {
+                break (file, backup);
+            }
+        };
         let cluster = backup.head.cluster;
         let revision = backup.head.revision;
         if named_cluster.is_some_and(|named_cluster| named_cluster != cluster) {
@@ -182,12 +191,15 @@ impl Archive {
         } else if *date > format_date(&backup.head.time).min(date_at(future_threshold())) {
             return Err(backup.file.defect_error(Defect::Misdated));
         }
-        if let Some(ahead) =
-            self.backups.iter().rfind(|file| file.cluster == Some(cluster) && file.revision > Some(revision))
-        {
+        if let Some(ahead) = self.backup_ahead_of(&backup.head) {
             return Err(self.location.join(&ahead.name).defect_error(Defect::AheadOfLast));
         }
         Ok(Some(backup))
+    }
+
+    /// The last plain backup of the same cluster that has a higher revision than `head`.
+    fn backup_ahead_of(&self, head: &Head) -> Option<&SeriesFile> {
+        self.backups.iter().rfind(|file| file.cluster == Some(head.cluster) && file.revision > Some(head.revision))
     }
 
     /// Reads the plan's base, and applies the plan's segments to it. See [`Replay::begin`] for `history_of`.

@@ -5,12 +5,13 @@ use crate::{
     etcd,
     input::{self, Decryption},
     location::Location,
-    target::{Checksums, Target, Writer},
+    notice::Notice,
+    target::{Checksums, Target},
 };
 use iosdb_admin::backup::{self, ReadError, RestoredBackup, ends_with_checksum};
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationHistory, ConfigurationSpec, LeaseId, NodeId, UnixTime,
-    service::{Costs, Machine, Service, Snapshotter},
+    service::{Costs, Machine, Service, Snapshotter, Timed},
 };
 use iosdb_gateway::database::{MAGIC_END, State, is_database};
 use iosdb_net::clock::unix_ns;
@@ -35,11 +36,27 @@ pub fn write(
     state: &mut Machine<Store>,
     history: &ConfigurationHistory,
 ) -> Result<Head, BackupError> {
+    let head = head_of_state((cluster, member), time, state);
+    write_with_head(target, head, state, history, &|notice| tracing::warn!("{notice}"))
+}
+
+/// The header that [`write()`] gives to a backup of `state`.
+pub fn head_of_state((cluster, member): (ClusterId, NodeId), time: Option<UnixTime>, state: &Machine<Store>) -> Head {
     // The date is capped at the current time, because the clocks of the old cluster may have been ahead.
     let time_ns = time.map_or(u64::MAX, |time| time.0.saturating_mul(1_000_000)).min(unix_ns());
-    let head = Head::new(cluster, member, time_ns, state.revision(), state.applied());
+    Head::new(cluster, member, time_ns, state.revision(), state.applied())
+}
+
+/// Like [`write()`], with a header from [`head_of_state`].
+pub fn write_with_head(
+    target: &Target,
+    head: Head,
+    state: &mut Machine<Store>,
+    history: &ConfigurationHistory,
+    notify: &dyn Fn(Notice<'_>),
+) -> Result<Head, BackupError> {
     let (mut encoder, head_bytes) = Encoder::begin(&head);
-    let mut writer = Writer::open(target, &[])?;
+    let mut writer = target.open()?.begin(&[], Some(&head))?;
     writer.write(&head_bytes)?;
     let mut snapshotter = Snapshotter::begin(state, history);
     while !snapshotter.is_finished() {
@@ -48,7 +65,9 @@ pub fn write(
         }
     }
     writer.write(&encoder.finish().expect("our own snapshot is valid"))?;
-    writer.finish(&Checksums::default())?;
+    if let Some(kept) = writer.finish(&Checksums::default())?.kept {
+        notify(Notice::PreviousBackupKept(&kept));
+    }
     target.location().map_or(Ok(head), |file| check_backup(&file, input::open(&file, &Decryption::default())?))
 }
 
@@ -62,6 +81,13 @@ pub struct Backup<S = Store> {
     pub state: Machine<S>,
     /// The configuration of the cluster from which the backup was taken.
     pub configuration: ConfigurationSpec,
+}
+
+impl Backup {
+    /// If the backup is marked as stale: the time of the last log entry that it includes. Later writes may be missing.
+    pub fn stale_since(&self) -> Option<UnixTime> {
+        self.head.is_stale.then(|| self.state.service().wall_clock_time().unwrap_or_default())
+    }
 }
 
 /// The numbers of keys and leases in a backup. Expired leases and their keys are excluded.

@@ -10,7 +10,7 @@ use crate::{
     keys,
     location::Location,
     notice::Notice,
-    target::{Target, Writer},
+    target::Target,
     timeline::timeline_catalogs,
 };
 use bytes::Bytes;
@@ -252,8 +252,8 @@ impl Worker {
         match task {
             Task::Read(request) | Task::Write(request) => done.reply = Some(self.send_request(connection, *request)?),
             Task::Store(object, content) => {
-                let mut writer =
-                    Writer::open(&Target::in_archive(self.dir.join(&object.name(self.cluster))), recipients)?;
+                let target = Target::in_archive(self.dir.join(&object.name(self.cluster)));
+                let mut writer = target.open()?.begin(recipients, None)?;
                 writer.write(content)?;
                 writer.finish(&self.job.checksums)?;
             }

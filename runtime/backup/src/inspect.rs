@@ -6,7 +6,7 @@ use crate::{
     file::{Backup, BackupCounts},
     series::SeriesFile,
 };
-use iosdb_core::ClusterId;
+use iosdb_core::{ClusterId, UnixTime};
 use iosdb_store::{
     archive::{Catalog, Object, Plan, Replay, ReplayLimit},
     files::backup::Head,
@@ -26,6 +26,8 @@ pub struct PlainBackup {
     pub name: String,
     pub head: Head,
     pub keys: usize,
+    /// If the backup is stale: the time after which writes may be missing.
+    pub stale_since: Option<UnixTime>,
 }
 
 impl Archive {
@@ -34,8 +36,15 @@ impl Archive {
         let mut corruption = CorruptionLog::default();
         let mut backups = Vec::new();
         for SeriesFile { name, .. } in &self.backups {
-            if let Some(Backup { head, state, .. }) = corruption.check(self.read_backup(&self.location.join(name)))? {
-                backups.push(PlainBackup { name: name.clone(), head, keys: BackupCounts::of(&state).keys });
+            if let Some(backup) = corruption.check(self.read_backup(&self.location.join(name)))? {
+                let stale_since = backup.stale_since();
+                let Backup { head, state, .. } = backup;
+                backups.push(PlainBackup {
+                    name: name.clone(),
+                    head,
+                    keys: BackupCounts::of(&state).keys,
+                    stale_since,
+                });
             }
         }
         let mut timeline_catalogs = Vec::new();
@@ -121,7 +130,7 @@ fn intact_objects(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{Revision, UnixTime};
+    use iosdb_core::Revision;
     use iosdb_store::archive::Point;
     use std::{fs, sync::Arc};
 

@@ -10,8 +10,9 @@ use crate::{
     keys::{self, Recipient},
     location::Location,
     notice::{Notice, NoticeHandler},
-    series::{DIRECTORY_SERIES, dated_path, delete_oldest},
-    target::{Checksums, Target, Writer, remove_abandoned},
+    occupant,
+    series::{DIRECTORY_SERIES, Storage, dated_path, delete_oldest},
+    target::{Checksums, OpenTarget, StoredFile, Target, Writer, remove_abandoned},
 };
 use iosdb_admin::{
     Cluster,
@@ -49,7 +50,8 @@ pub struct BackupJob {
     pub client: ClientOptions,
     /// The public keys to encrypt for. If there are none, files are not encrypted.
     pub recipients: Vec<Recipient>,
-    /// Copies the state of one member without a quorum. The latest writes may be missing.
+    /// Copies the state of one member without a quorum. The latest writes may be missing, so the backup is marked
+    /// as stale.
     pub stale: bool,
     /// The interval at which the caller takes backups, or `--follow` takes bases. Each gets a file of its own.
     pub every: Option<Nanos>,
@@ -89,12 +91,13 @@ impl BackupJob {
         let path = series
             .as_ref()
             .map_or(path.to_owned(), |series_path| dated_path(series_path, &head.time, cluster, head.revision));
-        let target = single_file.map_or_else(|| Location::of(&path).map(Target::new_file), Ok)?;
+        let target = single_file.map_or_else(|| Target::in_series(&path), Ok)?;
         if let Some(file) = target.location() {
             self.read_back(&file)?;
         }
         if let Some((series, keep)) = series.zip(self.keep) {
-            delete_oldest(&series, (&path, cluster), keep as usize, &|file| self.verify(file), &*self.notify)?;
+            let storage = Storage { read_head: &occupant::head_of, verify: &|file| self.verify(file) };
+            delete_oldest(&series, (&path, &head), keep as usize, &storage, &*self.notify)?;
         }
         if !self.stale {
             report_to_cluster(self);
@@ -189,14 +192,14 @@ pub(crate) fn copy_from_any_source(
     cluster: ClusterId,
     destination: Destination<'_>,
 ) -> Result<CopiedSnapshot, BackupError> {
-    let revision = if job.stale { Revision(0) } else { current_revision(job)? };
+    let revision = if job.stale { None } else { Some(current_revision(job)?) };
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
-    let mut writer = match destination {
-        Destination::Plain(target) => Some(Writer::open(target, &job.recipients)?),
+    let mut open_target = match destination {
+        Destination::Plain(target) => Some(target.open()?),
         Destination::Series(_) | Destination::Base(_) => None,
     };
     backup::copy_from_any(&job.cluster, cluster, revision, |source| {
-        copy_from(job, cluster, source, (destination, &mut writer))
+        copy_from(job, cluster, source, (destination, &mut open_target))
     })
 }
 
@@ -208,19 +211,18 @@ fn current_revision(job: &BackupJob) -> Result<Revision, BackupError> {
     }
 }
 
-/// Copies the snapshot of `source`. Takes the already open writer from `unused_writer`, if there is one. Otherwise
-/// opens the target.
+/// Copies the snapshot of `source`. Uses `unused_target` if the target is already open, and opens it otherwise.
 fn copy_from(
     job: &BackupJob,
     cluster: ClusterId,
     source: &SnapshotSource,
-    (destination, unused_writer): (Destination<'_>, &mut Option<Writer>),
+    (destination, unused_target): (Destination<'_>, &mut Option<OpenTarget>),
 ) -> Result<CopiedSnapshot, CopyError> {
     let (mut copy, head) = source.begin(&job.cluster, cluster)?;
     let (mut encoder, mut first_bytes) = Encoder::begin(&head);
     let target = match destination {
         Destination::Plain(target) => target,
-        Destination::Series(path) => &Target::of(&dated_path(path, &head.time, cluster, head.revision))?,
+        Destination::Series(path) => &Target::in_series(&dated_path(path, &head.time, cluster, head.revision))?,
         Destination::Base(dir) => &loop {
             if let Some(point) = encoder.parts().point {
                 break Target::in_archive(dir.join(&Object::Base(point).name(cluster)));
@@ -230,7 +232,8 @@ fn copy_from(
             first_bytes.extend(encoder.block(&block).map_err(not_a_snapshot)?);
         },
     };
-    let mut writer = unused_writer.take().map_or_else(|| Writer::open(target, &job.recipients), Ok)?;
+    let open_target = unused_target.take().map_or_else(|| target.open(), Ok)?;
+    let mut writer = open_target.begin(&job.recipients, Some(&head))?;
     writer.write(&first_bytes)?;
     let point = encoder.parts().point;
     match write_backup(job, copy, encoder, writer) {
@@ -251,5 +254,9 @@ fn write_backup(
 ) -> Result<u64, CopyError> {
     copy.for_each_block(|block| Ok::<_, CopyError>(writer.write(&encoder.block(block).map_err(not_a_snapshot)?)?))?;
     writer.write(&encoder.finish().map_err(not_a_snapshot)?)?;
-    Ok(writer.finish(&job.checksums)?)
+    let StoredFile { bytes, kept } = writer.finish(&job.checksums)?;
+    if let Some(kept) = &kept {
+        (job.notify)(Notice::PreviousBackupKept(kept));
+    }
+    Ok(bytes)
 }

@@ -5,6 +5,8 @@ use crate::{
     location::Location,
 };
 use age::{DecryptError, Decryptor, EncryptError, Encryptor, IdentityFile, stream::StreamWriter};
+use age_core::format::{FileKey, Stanza};
+use iosdb_core::service::backup_file::{HEAD_STANZA, Head};
 use std::{
     fmt, fs,
     io::{self, BufReader, Read, Write},
@@ -31,6 +33,27 @@ impl Recipient {
     }
 }
 
+/// A recipient that also writes the first line of a backup into the header of the encrypted file: see
+/// [`crate::occupant`]. It wraps a real recipient, because `age` requires the same labels from all recipients.
+struct RecipientWithHead {
+    recipient: Recipient,
+    head: Head,
+}
+
+impl age::Recipient for RecipientWithHead {
+    #[expect(clippy::disallowed_types, reason = "the trait requires it")]
+    fn wrap_file_key(
+        &self,
+        file_key: &FileKey,
+    ) -> Result<(Vec<Stanza>, std::collections::HashSet<String>), EncryptError> {
+        let (mut stanzas, labels) = self.recipient.0.wrap_file_key(file_key)?;
+        // The line is a valid argument, because it consists of printable ASCII without spaces.
+        let args = vec![self.head.line().trim_end().to_owned()];
+        stanzas.push(Stanza { tag: HEAD_STANZA.to_owned(), args, body: Vec::new() });
+        Ok((stanzas, labels))
+    }
+}
+
 fn encryptor(recipients: &[Recipient]) -> Result<Encryptor, EncryptError> {
     Encryptor::with_recipients(recipients.iter().map(|recipient| &*recipient.0 as &dyn age::Recipient))
 }
@@ -48,11 +71,14 @@ pub enum Output<W> {
 }
 
 impl<W: Write> Output<W> {
-    pub fn new(sink: W, recipients: &[Recipient]) -> io::Result<Self> {
-        if recipients.is_empty() {
-            return Ok(Self::Plain(sink));
+    /// `head` is the header of the backup that will be written, or `None` for a segment.
+    pub fn new(sink: W, recipients: &[Recipient], head: Option<&Head>) -> io::Result<Self> {
+        let mut recipients = recipients.to_vec();
+        let Some(first) = recipients.first_mut() else { return Ok(Self::Plain(sink)) };
+        if let Some(head) = head {
+            *first = Recipient(Arc::new(RecipientWithHead { recipient: first.clone(), head: head.clone() }));
         }
-        Ok(Self::Encrypted(encryptor(recipients).map_err(io::Error::other)?.wrap_output(sink)?.into()))
+        Ok(Self::Encrypted(encryptor(&recipients).map_err(io::Error::other)?.wrap_output(sink)?.into()))
     }
 
     pub fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {

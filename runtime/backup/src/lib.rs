@@ -16,6 +16,7 @@ mod job;
 mod keys;
 mod location;
 mod notice;
+mod occupant;
 #[cfg_attr(not(feature = "extras"), path = "disabled/s3.rs")]
 mod s3;
 mod series;

@@ -1,7 +1,8 @@
 //! Progress reports and warnings, which do not abort a backup.
 
 use crate::{BackupError, Location};
-use iosdb_core::{ClusterId, Revision};
+use iosdb_admin::backup::KeptBackup;
+use iosdb_core::{ClusterId, Revision, UnixTime};
 use iosdb_store::archive::ArchiveWriterError;
 use std::{fmt, sync::Arc};
 
@@ -23,6 +24,8 @@ pub enum Notice<'a> {
     LaterBackupKept { name: &'a str },
     NewerBackupKept { name: &'a str },
     BackupNotUsed { name: &'a str, revision: Revision },
+    PreviousBackupKept(&'a KeptBackup),
+    StaleBackup { file: &'a Location, since: UnixTime },
 }
 
 impl fmt::Display for Notice<'_> {
@@ -66,6 +69,13 @@ impl fmt::Display for Notice<'_> {
             Self::BackupNotUsed { name, revision } => {
                 write!(f, "{name} is not used: the archive goes beyond this backup's revision {revision}")
             }
+            Self::PreviousBackupKept(kept) => write!(f, "warning: {kept}"),
+            Self::StaleBackup { file, since } => write!(
+                f,
+                "warning: {} may be stale, because it was taken without a quorum. Writes after {since:.0} may be \
+                 missing. Check whether another backup or member has a higher revision",
+                file.input_name()
+            ),
         }
     }
 }

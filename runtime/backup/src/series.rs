@@ -7,8 +7,9 @@ use crate::{
     notice::Notice,
 };
 use iosdb_core::{ClusterId, Revision};
-use iosdb_store::archive::Verdict;
+use iosdb_store::{archive::Verdict, files::backup::Head};
 use std::{
+    collections::BTreeSet,
     io::ErrorKind,
     path::{Path, PathBuf},
 };
@@ -20,7 +21,7 @@ pub const DIRECTORY_SERIES: &str = "ios.backup";
 const DATE_LENGTH: usize = 16;
 
 /// The name of a backup in a series: `path` with the date, the cluster and the revision before its extension. They are
-/// part of the name because pruning needs them, and the writer cannot decrypt an encrypted file.
+/// part of the name so that a listing is enough to choose a backup.
 pub fn dated_path(path: &Path, time: &str, cluster: ClusterId, revision: Revision) -> PathBuf {
     let (stem, suffix) = name_parts(path);
     path.with_file_name(format!("{stem}-{}-{cluster}-{revision}{suffix}", format_date(time)))
@@ -90,22 +91,48 @@ impl SeriesFile {
     }
 }
 
-/// Deletes the oldest backups of `cluster` in a series, so that `keep` remain that pass `verify`. The caller has
-/// verified `new_backup`. Files with a later date are neither counted nor deleted: a wrong clock must not make the new
-/// backup look like the oldest.
+/// How pruning reads the files of a series.
+pub struct Storage<'a> {
+    /// Returns `None` for a file that does not reveal its header.
+    pub read_head: &'a dyn Fn(&Location) -> Result<Option<Head>, BackupError>,
+    pub verify: &'a dyn Fn(&Location) -> Result<Verdict, BackupError>,
+}
+
+/// Deletes the oldest backups of a series, so that `keep` remain that pass verification. The caller has verified
+/// `new_backup`, whose header is `new_head`. Only files of the same cluster are considered. Files with a later date are
+/// neither counted nor deleted: a wrong clock must not make the new backup look like the oldest.
 ///
 /// If the revision falls from one backup to the next, as after a rollback of the volumes, neither of the two is counted
 /// or deleted. The first has changes that no later backup has, and the second lets later runs detect the fall again.
+///
+/// Stale backups are counted separately, so they displace only each other.
 pub fn delete_oldest(
     path: &Path,
-    (new_backup, cluster): (&Path, ClusterId),
+    (new_backup, new_head): (&Path, &Head),
     keep: usize,
-    verify: &dyn Fn(&Location) -> Result<Verdict, BackupError>,
+    storage: &Storage<'_>,
     notify: &dyn Fn(Notice<'_>),
 ) -> Result<(), BackupError> {
     let dir = Location::of(directory_of(path))?;
-    let (mut files, foreign): (Vec<_>, _) =
-        SeriesFile::all(path, &dir.list()?).into_iter().partition(|file| file.cluster == Some(cluster));
+    let cluster = new_head.cluster;
+    let mut files = SeriesFile::all(path, &dir.list()?);
+    let mut stale_names = BTreeSet::new();
+    let mut unreadable_names = BTreeSet::new();
+    // A file may have been named by hand, so its header takes precedence over its name.
+    for file in files.iter_mut().filter(|file| file.cluster == Some(cluster)) {
+        match (storage.read_head)(&dir.join(&file.name)) {
+            Ok(Some(head)) => {
+                file.cluster = Some(head.cluster);
+                file.revision = Some(head.revision);
+                if head.is_stale {
+                    stale_names.insert(file.name.clone());
+                }
+            }
+            Ok(None) => {}
+            Err(_) => _ = unreadable_names.insert(file.name.clone()),
+        }
+    }
+    let (mut files, foreign): (Vec<_>, _) = files.into_iter().partition(|file| file.cluster == Some(cluster));
     if !foreign.is_empty() {
         notify(Notice::ForeignFilesKept { dir: &dir, cluster });
     }
@@ -118,25 +145,41 @@ pub fn delete_oldest(
     rollbacks.iter().for_each(|pair| notify(Notice::NewerBackupKept { name: &pair[0].name }));
     let is_protected =
         |file: &SeriesFile| file.is_ahead_of(&files[new_position]) || rollbacks.iter().any(|pair| pair.contains(file));
-    let mut files: Vec<_> = files[..new_position].iter().filter(|file| !is_protected(file)).collect();
-    let mut kept_count = 1;
-    while kept_count < keep
-        && let Some(file) = files.pop()
-    {
-        match verify(&dir.join(&file.name)) {
-            Ok(verdict) => kept_count += usize::from(verdict != Verdict::Lost),
-            // The error does not fail the run, because a failed run is retried soon, and the new files of the retries
-            // would push out the whole series.
-            Err(error) => notify(Notice::FileLost { error }),
+    let mut fresh_count = usize::from(!new_head.is_stale);
+    let mut stale_count = usize::from(new_head.is_stale);
+    let mut obsolete = Vec::new();
+    for file in files[..new_position].iter().rev().filter(|file| !is_protected(file)) {
+        let is_stale = stale_names.contains(&file.name);
+        let location = dir.join(&file.name);
+        if fresh_count >= keep || is_stale && stale_count >= keep {
+            obsolete.push(location);
+        } else if is_stale || !new_head.is_stale {
+            let count = if is_stale { &mut stale_count } else { &mut fresh_count };
+            match (storage.verify)(&location) {
+                // A file whose header could not be read may be stale.
+                Ok(verdict) => {
+                    *count += usize::from(verdict != Verdict::Lost && !unreadable_names.contains(&file.name))
+                }
+                // The error does not fail the run, because a failed run is retried soon, and the new files of the
+                // retries would push out the whole series.
+                Err(error) => notify(Notice::FileLost { error }),
+            }
         }
     }
-    files.iter().try_for_each(|file| dir.join(&file.name).delete())
+    obsolete.iter().rev().try_for_each(Location::delete)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use iosdb_core::{Index, NodeId};
     use std::fs;
+
+    /// Prunes the series `path` of the cluster 7, whose files do not reveal their headers.
+    fn prune(path: &Path, new_backup: &Path, keep: usize, verify: &dyn Fn(&Location) -> Result<Verdict, BackupError>) {
+        let head = Head::new(ClusterId(7), NodeId(0), 0, Revision(0), Index(0));
+        delete_oldest(path, (new_backup, &head), keep, &Storage { read_head: &|_| Ok(None), verify }, &|_| ()).unwrap();
+    }
 
     #[test]
     fn the_last_backup_before_a_rollback_is_never_deleted() {
@@ -145,7 +188,7 @@ mod tests {
         let series = [(1, 8), (2, 10), (3, 9), (4, 11), (5, 12)].map(|(day, revision)| {
             let file = dated_path(&path, &format!("2027-01-0{day}T00:00:00Z"), ClusterId(7), Revision(revision));
             fs::write(&file, b"").unwrap();
-            delete_oldest(&path, (&file, ClusterId(7)), 1, &|_| Ok(Verdict::Intact), &|_| ()).unwrap();
+            prune(&path, &file, 1, &|_| Ok(Verdict::Intact));
             file
         });
         assert_eq!(series.map(|file| file.exists()), [false, true, true, false, true]);
@@ -164,14 +207,13 @@ mod tests {
             dated_path(&path, times[3], ClusterId(8), Revision(5)),
             root.path().join("all-20251222T134006Z.ios"),
         ]);
-        let prune = |keep, verdict| delete_oldest(&path, (&series[2], ClusterId(7)), keep, &|_| Ok(verdict), &|_| ());
         series.iter().chain(&others).for_each(|file| fs::write(file, b"").unwrap());
-        prune(2, Verdict::Lost).unwrap();
+        prune(&path, &series[2], 2, &|_| Ok(Verdict::Lost));
         let unreadable = |file: &Location| Err(file.read_error()(ErrorKind::PermissionDenied.into()));
-        delete_oldest(&path, (&series[2], ClusterId(7)), 2, &unreadable, &|_| ()).unwrap();
-        prune(5, Verdict::Intact).unwrap();
+        prune(&path, &series[2], 2, &unreadable);
+        prune(&path, &series[2], 5, &|_| Ok(Verdict::Intact));
         assert!(series.iter().all(|file| file.exists()));
-        prune(2, Verdict::Intact).unwrap();
+        prune(&path, &series[2], 2, &|_| Ok(Verdict::Intact));
         assert_eq!(series.each_ref().map(|file| file.exists()), [true, false, true, false]);
         assert!(others.iter().all(|file| file.exists()));
     }

@@ -2,16 +2,18 @@
 
 use crate::{
     durable::{directory_of, remove_unlocked_parts, sync_parent},
-    error::{BackupError, UsageError, io_error},
-    input::{is_backup, is_encrypted},
+    error::{BackupError, Defect, UsageError, io_error},
     keys::{Output, Recipient},
     location::{Location, drop_from_cache, open_file},
+    occupant,
     s3::{S3Path, Upload},
     series::SeriesFile,
     temporary::TemporaryPath,
 };
-use flate2::{Compression, CrcWriter, write::GzEncoder};
+use flate2::{Compression, CrcReader, CrcWriter, write::GzEncoder};
+use iosdb_admin::backup::{KeptBackup, Occupant, install};
 use iosdb_server::GuardedPath;
+use iosdb_store::files::backup::Head;
 use rustix::fs::{FlockOperation, OFlags, flock};
 use std::{
     collections::BTreeMap,
@@ -32,15 +34,19 @@ const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 const LINKS_MAX: usize = 40;
 
 pub enum Target {
-    /// A regular file, which may not exist yet. The path is not a symbolic link.
+    /// A regular file, which may not exist yet. The path is not a symbolic link. If it holds a backup that the new one
+    /// does not supersede, that backup is kept under another name.
     File(PathBuf),
-    /// Like `File`, but a service has to read it, so root hands it over to the owner of its directory. Other backups
-    /// stay with root, because they hold all data, and their directory may be anybody's.
+    /// A file whose name this program has chosen. A service has to read it, so root hands it over to the owner of its
+    /// directory. Other backups stay with root, because they hold all data, and their directory may be anybody's.
     ServiceFile(PathBuf),
     /// A pipe or a character device.
     Stream(PathBuf),
     Stdout,
+    /// Like `File`, in S3.
     Object(S3Path),
+    /// An object whose name contains the cluster and the revision, so it can only replace a copy of the same data.
+    GeneratedObject(S3Path),
 }
 
 impl Target {
@@ -67,26 +73,30 @@ impl Target {
             {
                 Ok(Self::Stream(path.to_owned()))
             }
-            // An empty file is safe to overwrite; `mktemp` creates such files.
-            Some(existing) if !existing.is_file() || existing.len() > 0 && !holds_backup(path) => {
-                invalid(UsageError::WouldOverwrite)
+            Some(existing) if !existing.is_file() => invalid(UsageError::WouldOverwrite),
+            _ => {
+                let file = follow_links(path)?;
+                if occupant::of_file(&file).map_err(io_error("write", path))? == Occupant::NotABackup {
+                    return invalid(UsageError::WouldOverwrite);
+                }
+                remove_abandoned(&file);
+                Ok(Self::File(file))
             }
-            _ => follow_links(path).inspect(|file| remove_abandoned(file)).map(Self::File),
         }
     }
 
-    /// The target for a file whose name this program has chosen. Skips the checks of [`Target::of`].
-    pub(crate) fn new_file(location: Location) -> Self {
-        match location {
-            Location::Local(path) => Self::File(path),
-            Location::S3(object) => Self::Object(object),
-        }
+    /// The target for a backup in a series. `path` contains its cluster and its revision.
+    pub(crate) fn in_series(path: &Path) -> Result<Self, BackupError> {
+        Ok(match Self::of(path)? {
+            Self::Object(object) => Self::GeneratedObject(object),
+            target => target,
+        })
     }
 
     pub(crate) fn in_archive(location: Location) -> Self {
         match location {
             Location::Local(path) => Self::ServiceFile(path),
-            Location::S3(object) => Self::Object(object),
+            Location::S3(object) => Self::GeneratedObject(object),
         }
     }
 
@@ -94,13 +104,19 @@ impl Target {
     pub(crate) fn location(&self) -> Option<Location> {
         match self {
             Self::File(path) | Self::ServiceFile(path) => Some(Location::Local(path.clone())),
-            Self::Object(object) => Some(Location::S3(object.clone())),
+            Self::Object(object) | Self::GeneratedObject(object) => Some(Location::S3(object.clone())),
             Self::Stream(_) | Self::Stdout => None,
         }
     }
 
     pub fn is_stream(&self) -> bool {
         matches!(self, Self::Stream(_) | Self::Stdout)
+    }
+
+    /// Opens the target for writing. For a pipe, this blocks until it has a reader.
+    pub(crate) fn open(&self) -> Result<OpenTarget, BackupError> {
+        let (sink, location) = Sink::open(self)?;
+        Ok(OpenTarget { sink, location, may_hold_backup: matches!(self, Self::File(_) | Self::Object(_)) })
     }
 }
 
@@ -123,13 +139,6 @@ fn follow_links(path: &Path) -> Result<PathBuf, BackupError> {
         }
     }
     Err(UsageError::LinkLoop(path.to_owned()).into())
-}
-
-/// Whether the file is a backup. An encrypted file cannot be read without its key, so it counts as a backup if its name
-/// ends in `.backup`.
-fn holds_backup(path: &Path) -> bool {
-    open_file(path, OFlags::RDONLY).is_ok_and(is_backup)
-        || path.extension() == Some("backup".as_ref()) && open_file(path, OFlags::RDONLY).is_ok_and(is_encrypted)
 }
 
 fn stdout() -> io::Result<File> {
@@ -159,6 +168,21 @@ pub(crate) struct Writer {
     compressor: GzEncoder<Vec<u8>>,
     output: Output<CrcWriter<Sink>>,
     location: Location,
+    /// The header of the new backup, if the target may hold an earlier backup that has to be compared with it.
+    replacing_head: Option<Head>,
+}
+
+/// A target to which nothing has been written yet.
+pub(crate) struct OpenTarget {
+    sink: Sink,
+    location: Location,
+    may_hold_backup: bool,
+}
+
+/// A file that is complete and durable.
+pub(crate) struct StoredFile {
+    pub bytes: u64,
+    pub kept: Option<KeptBackup>,
 }
 
 enum Sink {
@@ -166,13 +190,17 @@ enum Sink {
     Object(Upload),
 }
 
-impl Writer {
-    pub fn open(target: &Target, recipients: &[Recipient]) -> Result<Self, BackupError> {
-        let (sink, location) = Sink::open(target)?;
-        let output = Output::new(CrcWriter::new(sink), recipients).map_err(location.error("write"))?;
-        Ok(Self { compressor: GzEncoder::new(Vec::new(), Compression::fast()), output, location })
+impl OpenTarget {
+    /// Begins the backup with the header `head`, or a segment if there is none.
+    pub fn begin(self, recipients: &[Recipient], head: Option<&Head>) -> Result<Writer, BackupError> {
+        let Self { sink, location, may_hold_backup } = self;
+        let output = Output::new(CrcWriter::new(sink), recipients, head).map_err(location.error("write"))?;
+        let compressor = GzEncoder::new(Vec::new(), Compression::fast());
+        Ok(Writer { compressor, output, location, replacing_head: head.filter(|_| may_hold_backup).cloned() })
     }
+}
 
+impl Writer {
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         if bytes.is_empty() {
             return Ok(());
@@ -184,15 +212,23 @@ impl Writer {
         self.flush_compressed()
     }
 
-    /// Makes the file durable under its name, and adds it to `checksums`. Returns its length.
-    pub fn finish(mut self, checksums: &Checksums) -> Result<u64, BackupError> {
+    /// Makes the file durable under its name, and adds it to `checksums`.
+    pub fn finish(mut self, checksums: &Checksums) -> Result<StoredFile, BackupError> {
         self.compressor.try_finish().expect("the compressor writes to memory");
         self.flush_compressed()?;
         let sink = self.output.finish().map_err(self.location.error("write"))?;
-        checksums.lock().insert(self.location.name(), sink.crc().sum());
+        let checksum = sink.crc().sum();
+        checksums.lock().insert(self.location.name(), checksum);
         match sink.into_inner() {
-            Sink::File(file) => file.finish(),
-            Sink::Object(upload) => upload.finish().map_err(self.location.error("write")),
+            Sink::File(file) => file.finish(self.replacing_head.as_ref(), checksum),
+            Sink::Object(upload) => {
+                let kept = match (&self.location, &self.replacing_head) {
+                    (Location::S3(object), Some(head)) => occupant::keep_object(object, head),
+                    _ => Ok(None),
+                };
+                let kept = kept.map_err(self.location.error("write"))?;
+                Ok(StoredFile { bytes: upload.finish().map_err(self.location.error("write"))?, kept })
+            }
         }
     }
 
@@ -227,7 +263,7 @@ struct FileWriter {
 impl Sink {
     fn open(target: &Target) -> Result<(Self, Location), BackupError> {
         let (file, path, temporary_file) = match target {
-            Target::Object(object) => {
+            Target::Object(object) | Target::GeneratedObject(object) => {
                 return Ok((Self::Object(Upload::new(object.clone())), Location::S3(object.clone())));
             }
             Target::Stdout => (stdout(), Path::new("to standard output"), None),
@@ -275,18 +311,37 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Syncs the backup if it is a file, and gives a temporary file its final name. Returns the length of the backup.
-    fn finish(self) -> Result<u64, BackupError> {
+    /// Syncs the backup if it is a file, and gives a temporary file its final name. `checksum` is the CRC-32 of the
+    /// written bytes. For `replacing_head`, see [`Writer`].
+    fn finish(self, replacing_head: Option<&Head>, checksum: u32) -> Result<StoredFile, BackupError> {
         // Standard output may be a plain file too.
         if self.file.metadata().is_ok_and(|file| file.is_file()) {
             self.file.sync_all().map_err(io_error("write", &self.path))?;
         }
-        if let Some(temporary_file) = &self.temporary_file {
-            fs::rename(temporary_file.path(), &self.path).map_err(io_error("make", &self.path))?;
-            sync_parent(&self.path).map_err(io_error("sync", directory_of(&self.path)))?;
+        let mut kept = None;
+        match (self.temporary_file.as_ref().map(TemporaryPath::path), replacing_head) {
+            (Some(temporary), Some(head)) => {
+                // The caller reads the backup back only after the rename, which is too late for the previous backup.
+                if self.path.exists() {
+                    verify_checksum(&Location::Local(temporary.to_owned()), checksum)?;
+                }
+                kept = install(temporary, &self.path, head, occupant::of_file).map_err(io_error("make", &self.path))?;
+            }
+            (Some(temporary), None) => {
+                fs::rename(temporary, &self.path).map_err(io_error("make", &self.path))?;
+                sync_parent(&self.path).map_err(io_error("sync", directory_of(&self.path)))?;
+            }
+            (None, _) => {}
         }
-        Ok(self.written_bytes)
+        Ok(StoredFile { bytes: self.written_bytes, kept })
     }
+}
+
+/// Fails unless the bytes in `file` have this CRC-32.
+fn verify_checksum(file: &Location, checksum: u32) -> Result<(), BackupError> {
+    let mut content = CrcReader::new(file.open()?);
+    io::copy(&mut content, &mut io::sink()).map_err(file.read_error())?;
+    if content.crc().sum() == checksum { Ok(()) } else { Err(file.defect_error(Defect::Corrupted)) }
 }
 
 /// Removes the `.part` files of processes that were killed while writing `path` or another backup of the same series,
@@ -309,7 +364,7 @@ mod tests {
         fs::write(&path, b"precious").unwrap();
         assert!(matches!(Target::of(&path), Err(BackupError::Usage(UsageError::WouldOverwrite(_)))));
         let path = root.path().join("all.ios");
-        let mut writer = Writer::open(&Target::of(&path).unwrap(), &[]).unwrap();
+        let mut writer = Target::of(&path).unwrap().open().unwrap().begin(&[], None).unwrap();
         writer.write(b"half of it").unwrap();
         remove_abandoned(&path);
         assert!(!path.exists() && fs::read_dir(root.path()).unwrap().count() == 2, "a running backup keeps its file");

@@ -2,6 +2,7 @@
 //! `age` tool checks that the files are compatible with it.
 
 mod aws;
+mod replacement;
 
 use crate::{
     fixture::{

@@ -17,7 +17,9 @@ pub fn run(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
 }
 
 fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
-    let file::Backup { head, bytes, state, configuration, .. } = archive.read_backup(&archive.location)?;
+    let backup = archive.read_backup(&archive.location)?;
+    let stale_since = backup.stale_since();
+    let file::Backup { head, bytes, state, configuration, .. } = backup;
     let file::BackupCounts { keys, leases, leased_keys } = file::BackupCounts::of(&state);
     let members: Vec<String> = configuration.members.iter().map(ToString::to_string).collect();
     let Head { cluster, member, time, revision, index, .. } = &head;
@@ -33,6 +35,10 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
         report["member"] = member.0.into();
         report["time"] = time.as_str().into();
         report["index"] = index.0.into();
+    }
+    if let Some(since) = stale_since {
+        source += &format!("\nstale     taken without a quorum, so writes after {since:.0} may be missing");
+        report["stale_since"] = format!("{since:.0}").into();
     }
     let leased_keys = format_count(leased_keys, "key");
     match global.output.unwrap_or(Format::Simple) {
@@ -52,9 +58,15 @@ fn inspect_directory(global: &Global, archive: &Archive) -> Result<Exit, Command
     let Inspection { backups: plain_backups, timeline_catalogs, corruption } = archive.inspect()?;
     let mut text = String::new();
     let mut backups = Vec::new();
-    for PlainBackup { name, head, keys } in plain_backups {
-        text += &format!("backup    {name}: revision {}, {}\n", head.revision, format_count(keys, "key"));
-        backups.push(json!({ "file": name, "time": head.time, "revision": head.revision.0, "keys": keys }));
+    for PlainBackup { name, head, keys, stale_since } in plain_backups {
+        text += &format!("backup    {name}: revision {}, {}", head.revision, format_count(keys, "key"));
+        let mut backup = json!({ "file": name, "time": head.time, "revision": head.revision.0, "keys": keys });
+        if let Some(since) = stale_since {
+            text += &format!(", may be stale since {since:.0}");
+            backup["stale_since"] = format!("{since:.0}").into();
+        }
+        text += "\n";
+        backups.push(backup);
     }
     let mut report = json!({ "backups": backups });
     let mut has_gaps = false;

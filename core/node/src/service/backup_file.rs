@@ -7,7 +7,8 @@
 //! empty lines                              up to a multiple of 512 bytes
 //! the SHA-256 of all earlier bytes         32 bytes
 //! ```
-//! The checksum covers every byte, so a truncated or corrupt file is rejected.
+//! The checksum covers every byte, so a truncated or corrupt file is rejected. The first line of a backup that was
+//! taken without a quorum also has `"stale":true`. A reader ignores fields that it does not know.
 
 use super::{BackupFilter, BackupPartFilter, SnapshotError};
 use crate::{ClusterId, Index, NodeId, Revision, UnixTime};
@@ -22,6 +23,9 @@ use serde_json::{Value, json};
 
 /// The name of this format, in the first line.
 pub const FORMAT: &str = "ios-backup-7";
+/// The type of the stanza that repeats the first line in plaintext, in the header of a backup that is encrypted with
+/// age. The line is the stanza's only argument.
+pub const HEAD_STANZA: &str = "ios-backup";
 /// The maximum length of the first line in bytes, including its line break.
 pub const HEAD_MAX: usize = 1024;
 /// The bytes before the checksum are padded to a multiple of this length.
@@ -39,17 +43,26 @@ pub struct Head {
     pub revision: Revision,
     /// The last log index that was applied to the state.
     pub index: Index,
+    /// Whether no quorum has confirmed that the state is current. Writes after the time of day that is recorded in the
+    /// state may then be missing, however late `time` is.
+    pub is_stale: bool,
 }
 
 impl Head {
     /// `unix_ns` is the time of day in nanoseconds since 1970.
     pub fn new(cluster: ClusterId, member: NodeId, unix_ns: u64, revision: Revision, index: Index) -> Self {
-        Self { cluster, member, time: utc(unix_ns), revision, index }
+        Self { cluster, member, time: utc(unix_ns), revision, index, is_stale: false }
+    }
+
+    /// Whether this backup has every change of `other`, as far as the headers tell. The index is compared too, because
+    /// a change of users or leases does not raise the revision.
+    pub fn supersedes(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && self.revision >= other.revision && self.index >= other.index
     }
 
     /// The line with its line break.
     pub fn line(&self) -> String {
-        let head = json!({
+        let mut head = json!({
             "format": FORMAT,
             "cluster": self.cluster.to_string(),
             "member": self.member.0,
@@ -57,6 +70,9 @@ impl Head {
             "revision": self.revision.0,
             "index": self.index.0,
         });
+        if self.is_stale {
+            head["stale"] = true.into();
+        }
         format!("{head}\n")
     }
 
@@ -74,6 +90,7 @@ impl Head {
             time: text("time")?.to_owned(),
             revision: Revision(number("revision")?),
             index: Index(number("index")?),
+            is_stale: head.get("stale") == Some(&Value::Bool(true)),
         })
     }
 }
@@ -162,6 +179,7 @@ mod tests {
             time: utc(1_797_946_806_123_456_789),
             revision: Revision(42),
             index: Index(41),
+            is_stale: true,
         };
         assert_eq!(head.time, "2026-12-22T13:40:06Z");
         let line = head.line();

@@ -3,9 +3,11 @@
 //! the store.
 
 mod file;
+mod replace;
 mod snapshot_copy;
 
 pub use file::{ReadError, RestoredBackup, Sha256, ends_with_checksum, read};
+pub use replace::{KeptBackup, Occupant, install, not_a_backup};
 pub use snapshot_copy::SnapshotCopy;
 
 use crate::{
@@ -14,7 +16,7 @@ use crate::{
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{
-    ClusterId, Nanos, Revision,
+    ClusterId, Index, Nanos, Revision,
     message::{ReportedRole, Status},
     service::{SnapshotError, backup_file::Head},
 };
@@ -45,12 +47,19 @@ pub struct SnapshotSource {
     endpoint: String,
     is_relayed: bool,
     status: Status,
+    /// Whether the member was chosen without asking a quorum for the current revision.
+    is_stale: bool,
 }
 
 impl SnapshotSource {
     /// The member's id and address, for messages.
     pub fn name(&self) -> String {
         format!("{} at {}", self.status.node, self.endpoint)
+    }
+
+    /// Whether the member has applied the entry at `index`, or a write that came after `revision`.
+    fn has_reached(&self, revision: Revision, index: Index) -> bool {
+        self.status.revision > revision || self.status.applied >= index
     }
 
     /// Waits until the member has a snapshot of everything that it had applied when it was polled. Returns the copy,
@@ -62,7 +71,7 @@ impl SnapshotSource {
         // machine's clock.
         let unix_ns = self.status.wall_clock_time.0.saturating_mul(1_000_000);
         let head = Head::new(cluster, copy.node, unix_ns, snapshot.revision, snapshot.meta.index);
-        Ok((copy, head))
+        Ok((copy, Head { is_stale: self.is_stale, ..head }))
     }
 }
 
@@ -88,21 +97,38 @@ pub fn not_a_snapshot(_: SnapshotError) -> io::Error {
     io::Error::other("the received data is not a snapshot")
 }
 
-/// Calls `copy` for one member after another until it succeeds. Only members that have reached `revision` are used.
+/// Calls `copy` for one member after another until it succeeds. `revision` is the result of a linearizable read,
+/// and only members that have every write before that read are used. With `None`, any member is used, and the backup is
+/// marked as stale.
 pub fn copy_from_any<T, E: From<SnapshotSourceError>>(
     access: &Cluster,
     cluster: ClusterId,
-    revision: Revision,
+    revision: Option<Revision>,
     mut copy: impl FnMut(&SnapshotSource) -> Result<T, CopyError<E>>,
 ) -> Result<T, E> {
     let mut clock = Clock::default();
     let deadline = clock.now() + access.timeout;
     let mut errors = MemberErrors::default();
+    let mut index_min = None;
     loop {
         // The addresses that members advertise may be unreachable from this machine. So they are tried only after a
         // copy from the given endpoints has failed, or half of the timeout has passed.
         let tries_all = !errors.0.is_empty() || deadline.since(clock.now()).times(2) < access.timeout;
-        for source in rank_sources(access, cluster, revision, tries_all)? {
+        let mut sources = rank_sources(access, cluster, revision, tries_all)?;
+        // A write need not raise the revision, so a member that is cut off may have `revision` and still lack writes.
+        // Such a member must also have reached the highest index that any member had after the read.
+        if let Some(revision) = revision {
+            let is_first_poll = index_min.is_none();
+            index_min = index_min.or(sources.iter().map(|source| source.status.applied).max());
+            let has_all_writes = |source: &SnapshotSource| source.has_reached(revision, index_min.unwrap_or_default());
+            // A healthy follower is only a moment behind, and is still preferred to the leader.
+            if is_first_poll && !sources.first().is_none_or(has_all_writes) {
+                wait(RETRY_DELAY);
+                continue;
+            }
+            sources.retain(has_all_writes);
+        }
+        for source in sources.into_iter().filter(|source| tries_all || !source.is_relayed) {
             match copy(&source) {
                 Ok(copied) => return Ok(copied),
                 Err(CopyError::Fatal(error)) => return Err(error),
@@ -112,7 +138,7 @@ pub fn copy_from_any<T, E: From<SnapshotSourceError>>(
         if tries_all && (errors.0.len() >= FAILED_COPIES_MAX || clock.now() >= deadline) {
             errors.0.dedup_by_key(|(member, error)| format!("{member}: {error}"));
             return Err(E::from(match errors.0.is_empty() {
-                true => SnapshotSourceError::NoSource(revision),
+                true => SnapshotSourceError::NoSource(revision.unwrap_or_default()),
                 false => SnapshotSourceError::CopiesFailed(errors),
             }));
         }
@@ -125,11 +151,12 @@ pub fn copy_from_any<T, E: From<SnapshotSourceError>>(
 fn rank_sources(
     access: &Cluster,
     cluster: ClusterId,
-    revision: Revision,
+    revision: Option<Revision>,
     tries_all: bool,
 ) -> Result<Vec<SnapshotSource>, SnapshotSourceError> {
     let to_source = |PolledMember { endpoint, relayed_by: through, response, .. }| {
-        Some(SnapshotSource { endpoint, is_relayed: through.is_some(), status: response.ok()?.status })
+        let status = response.ok()?.status;
+        Some(SnapshotSource { endpoint, is_relayed: through.is_some(), status, is_stale: revision.is_none() })
     };
     let members = if tries_all { members::query_all(access)? } else { members::query_reachable(access)? };
     let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
@@ -137,8 +164,7 @@ fn rank_sources(
         return Err(SnapshotSourceError::Denied(denial.clone()));
     }
     let mut sources: Vec<SnapshotSource> = members.into_iter().filter_map(to_source).collect();
-    sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
-    sources.retain(|source| tries_all || !source.is_relayed);
+    sources.retain(|source| source.status.cluster == Some(cluster) && Some(source.status.revision) >= revision);
     sources.sort_by_key(|source| {
         (source.is_relayed, source.status.role == ReportedRole::Leader, Reverse(source.status.applied))
     });

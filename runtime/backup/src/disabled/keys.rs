@@ -5,6 +5,7 @@ use crate::{
     error::{BackupError, UsageError},
     location::Location,
 };
+use iosdb_store::files::backup::Head;
 use std::{
     io::{self, Read, Write},
     path::Path,
@@ -26,7 +27,7 @@ pub fn check(_: &[Recipient]) -> Result<(), UsageError> {
 pub struct Output<W>(W);
 
 impl<W: Write> Output<W> {
-    pub fn new(sink: W, _: &[Recipient]) -> io::Result<Self> {
+    pub fn new(sink: W, _: &[Recipient], _: Option<&Head>) -> io::Result<Self> {
         Ok(Self(sink))
     }
 

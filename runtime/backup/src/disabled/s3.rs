@@ -21,6 +21,10 @@ impl S3Path {
         match self.0 {}
     }
 
+    pub fn with_name(&self, _: &str) -> Self {
+        match self.0 {}
+    }
+
     pub fn list(&self) -> io::Result<Vec<String>> {
         match self.0 {}
     }

@@ -60,6 +60,12 @@ impl S3Path {
         Self { client: self.client.clone(), key }
     }
 
+    /// The object `name` in the same directory as this object.
+    pub fn with_name(&self, name: &str) -> Self {
+        let directory = self.key.rsplit_once('/').map_or("", |(directory, _)| directory);
+        Self { client: self.client.clone(), key: directory.to_owned() }.join(name)
+    }
+
     /// The names of the objects in this directory.
     pub fn list(&self) -> io::Result<Vec<String>> {
         let client = &self.client;

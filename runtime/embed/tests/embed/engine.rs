@@ -74,6 +74,20 @@ fn settings_of_the_store_are_rejected() {
 }
 
 #[test]
+fn a_backup_of_another_cluster_is_kept() {
+    let lost = Site::new(1, "");
+    let member = lost.start::<Bank>(0, Start::Bootstrap).unwrap();
+    member.propose(transfer(1, 2, 10)).unwrap().unwrap();
+    member.backup(lost.path("backup")).unwrap();
+    let previous = fs::read(lost.path("backup")).unwrap();
+    let new = Site::new(1, "");
+    new.start::<Bank>(0, Start::Bootstrap).unwrap().backup(lost.path("backup")).unwrap();
+    assert_ne!(fs::read(lost.path("backup")).unwrap(), previous);
+    let mut files = fs::read_dir(lost.path("")).unwrap().map(|entry| entry.unwrap().path());
+    assert!(files.any(|file| fs::read(file).is_ok_and(|content| content == previous)));
+}
+
+#[test]
 fn a_backup_replaces_only_a_backup_and_corruption_is_found() {
     let site = Site::new(1, "");
     let member = site.start::<Bank>(0, Start::Bootstrap).unwrap();

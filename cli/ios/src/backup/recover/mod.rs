@@ -394,7 +394,9 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     // newer.
     let origin = (disks.cluster, disks.directories_by_member[0].0);
     let time = state.service().wall_clock_time().filter(|time| time.is_known());
-    let Head { revision, index, .. } = file::write(&target, origin, time, &mut state, &history)?;
+    let head = Head { is_stale: !disks.is_complete, ..file::head_of_state(origin, time, &state) };
+    let Head { revision, index, .. } =
+        file::write_with_head(&target, head, &mut state, &history, &|notice| print_notice(notice))?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
         true => print_for_user(&target, &report.to_string())?,
