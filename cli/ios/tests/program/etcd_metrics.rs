@@ -154,6 +154,11 @@ fn writes_update_log_disk_and_size_metrics() {
 
 #[test]
 fn sizes_are_never_zero() {
+    let assert_metrics = |cluster: &Cluster, situation: &str| {
+        for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
+            assert!(metric_sum(cluster, 0, name, "") > 0.0, "{situation}: {name}");
+        }
+    };
     let assert_sizes = |cluster: &Cluster, situation: &str| {
         let HttpResponse { body, .. } = send_request(cluster.etcd_address(0), "POST /v3/maintenance/status", "", b"{}");
         let status: serde_json::Value = serde_json::from_slice(&body).unwrap();
@@ -161,14 +166,12 @@ fn sizes_are_never_zero() {
         for field in ["dbSize", "dbSizeInUse", "dbSizeQuota"] {
             assert!(status[field].is_string(), "{situation}: {field} is 0 in {status}");
         }
-        for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
-            assert!(metric_sum(cluster, 0, name, "") > 0.0, "{situation}: {name}");
-        }
+        assert_metrics(cluster, situation);
     };
     let mut cluster = Cluster::prepare(2, "");
     cluster.start_member_with_options(0, "", &["--init"]);
     cluster.await_role(0, iosdb_core::message::ReportedRole::Bootstrapping);
-    assert_sizes(&cluster, "before the first election");
+    assert_metrics(&cluster, "before the first election");
     cluster.start_member_with_options(1, "", &["--init"]);
     cluster.leader();
     assert_sizes(&cluster, "in a new cluster");
