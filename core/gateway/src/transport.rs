@@ -191,6 +191,7 @@ pub(crate) trait Protocol {
     fn limit_decompression(&mut self, _stream: u32, _bytes_max: usize) {}
 
     /// Decompresses requests and renders replies as JSON, until `budget` is used up. Returns the work that was done.
+    /// Must not write output, because the gateway counts a connection's memory again only when it advances it.
     fn convert_messages(&mut self, budget: Work, events: &mut Vec<Event>) -> Work;
 
     /// The work of a [`Protocol::advance`] that finds nothing to do.

@@ -472,7 +472,7 @@ fn a_stream_may_be_idle_or_always_in_the_middle_of_a_new_request() {
 }
 
 #[test]
-fn a_client_that_sends_pings_and_does_not_read_gets_only_the_latest_pong() {
+fn a_client_that_sends_pings_and_does_not_read_gets_the_first_pongs_and_the_latest_one() {
     let mut world = World::new();
     world.set_limits(Limits { output_bytes_max: 1000, ..Limits::default() });
     let mut client = Client::open(world, "/v3/watch", "");
@@ -481,6 +481,43 @@ fn a_client_that_sends_pings_and_does_not_read_gets_only_the_latest_pong() {
     let pongs: Vec<_> = std::iter::from_fn(|| client.next_frame()).collect();
     assert_eq!(pongs[1], (FINAL | PONG, 1_u32.to_be_bytes().to_vec()));
     assert_eq!(pongs.last(), Some(&(FINAL | PONG, 4999_u32.to_be_bytes().to_vec())));
+}
+
+#[test]
+fn pongs_count_as_memory_while_their_unauthenticated_connection_waits_for_its_turn() {
+    let mut world = world_with_auth();
+    world.run();
+    let connections = (100..140).map(ConnectionId);
+    for connection in connections.clone() {
+        world.gateway.connect(connection);
+        world.gateway.receive(connection, handshake("/v3/auth/authenticate", "").as_bytes());
+        world.run();
+        assert!(world.gateway.take_output(connection).starts_with(b"HTTP/1.1 101"));
+    }
+    // Empty pings use up the budget for parsing, so that a connection can receive more while it waits to be parsed.
+    let empty_pings = frame(FINAL | PING, "").repeat(600);
+    let long_ping = frame(FINAL | PING, [0; 125]);
+    let mut pong_bytes = 0;
+    for round in 0..100 {
+        for connection in connections.clone() {
+            let input = match connection.0 % 2 {
+                0 => &empty_pings,
+                _ if (round + connection.0) % 8 == 0 => &long_ping.repeat(30),
+                _ => &frame(FINAL | PING, ""),
+            };
+            if world.gateway.accepts_input(connection) {
+                world.gateway.receive(connection, input);
+            }
+        }
+        world.gateway.run_iteration(world.now, world.member());
+        let memory = world.gateway.memory_by_connection();
+        for connection in connections.clone() {
+            let output = world.gateway.take_output(connection);
+            assert!(output.len() <= memory[&connection]);
+            pong_bytes += output.len();
+        }
+    }
+    assert!(pong_bytes > 0);
 }
 
 #[test]

@@ -10,7 +10,7 @@
 //! nothing is parsed while the caller's credentials are being verified.
 //!
 //! *Backpressure.* While the output buffer is full, replies stay in the [`Exchange`], which pauses the call, and only
-//! the latest ping is remembered.
+//! a few pings are remembered, among them the latest one.
 
 mod frames;
 mod handshake;
@@ -35,6 +35,7 @@ use frames::FrameReader;
 use http::{HeaderValue, Request, Response};
 use iosdb_core::{Time, work::Work};
 use requests::RequestSplitter;
+use std::collections::VecDeque;
 use tungstenite::{
     Message,
     protocol::{
@@ -48,6 +49,8 @@ use tungstenite::{
 
 /// The payload of a close frame has at most 125 bytes, and the code takes two of them.
 const CLOSE_REASON_BYTES_MAX: usize = 123;
+/// How many pings may wait for their pongs. RFC 6455 requires a pong only for the latest one.
+const WAITING_PINGS_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -80,8 +83,8 @@ pub(crate) struct WebSocketConnection {
     is_long_request_reported: bool,
     /// Since when the client has owed the rest of a frame, a message or a request.
     receiving_since: Option<Time>,
-    /// The payload of the latest ping, until the pong is sent.
-    ping: Option<Bytes>,
+    /// The payloads of the pings that the next [`Protocol::advance`] responds to.
+    pings: VecDeque<Vec<u8>>,
     exchange: Exchange,
     /// Whether some fragments of a reply have been sent, but not its last one.
     is_reply_incomplete: bool,
@@ -119,7 +122,7 @@ impl WebSocketConnection {
             takes_requests: true,
             is_long_request_reported: false,
             receiving_since: None,
-            ping: None,
+            pings: VecDeque::new(),
             exchange,
             is_reply_incomplete: false,
         };
@@ -156,8 +159,8 @@ impl WebSocketConnection {
                 self.requests.push(&message.into_data());
             }
             Some(Message::Ping(payload)) => {
-                self.ping = Some(payload);
-                self.send_pong();
+                self.pings.truncate(WAITING_PINGS_MAX - 1);
+                self.pings.push_back(payload.to_vec());
             }
             Some(Message::Close(close)) => {
                 self.cancel_call(close.map_or(CloseCode::Normal, |close| close.code));
@@ -263,9 +266,9 @@ impl WebSocketConnection {
         self.pipe.send(|output| frame.format(&mut output.writer()).expect("the buffer grows as needed"));
     }
 
-    fn send_pong(&mut self) {
-        if !self.pipe.is_full()
-            && let Some(payload) = self.ping.take()
+    fn send_pongs(&mut self) {
+        while !self.pipe.is_full()
+            && let Some(payload) = self.pings.pop_front()
         {
             self.write_frame(Frame::pong(payload));
         }
@@ -395,7 +398,7 @@ impl Protocol for WebSocketConnection {
         if self.phase == Phase::Closed {
             return Ok(());
         }
-        self.send_pong();
+        self.send_pongs();
         self.send_replies();
         events.append(&mut self.events);
         if let Phase::Closing(code) = self.phase
