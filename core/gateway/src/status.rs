@@ -29,8 +29,11 @@ pub struct MemberStatus {
 impl MemberStatus {
     /// The Raft term that is reported to etcd clients: a number that grows with each view. A view is a pair of a round
     /// number and a node id. Node ids are below 64, so the id fits into the low six bits.
+    ///
+    /// The high bits of the round count the changes of the configuration. After 2^14 of them the term stays at its
+    /// maximum, because it must never fall.
     pub(crate) fn term(&self) -> u64 {
-        self.status.view.round << 6 | u64::from(self.status.view.node.0)
+        self.status.view.round.saturating_mul(1 << 6) | u64::from(self.status.view.node.0)
     }
 
     /// Whether the member is a learner. As in etcd, a learner rejects calls that need the leader.

@@ -10,7 +10,7 @@ use crate::{
 };
 use iosdb_core::{
     Addresses, Change, ConfigurationSpec, DataDirectoryId, Epoch, Index, Membership, MembershipEntry, Nanos, NodeId,
-    message::InForce,
+    View, message::InForce,
 };
 
 /// A membership with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
@@ -203,4 +203,16 @@ fn a_rejected_change_is_retried_for_three_seconds() {
         assert_eq!(call.next::<MemberRemoveResponse>(&mut world).is_some(), failure.is_none());
         assert_eq!(call.failure().map(|(code, _)| code), failure);
     }
+}
+
+#[test]
+fn the_term_never_falls_however_often_the_configuration_changes() {
+    let mut member = World::new().member();
+    let mut term_in = |epoch| {
+        member.status.view = View { node: NodeId(1), ..View::first_of(Epoch(epoch)) };
+        member.term()
+    };
+    let terms = [0, 1, (1 << 14) - 1, 1 << 14, (1 << 14) + 1, View::EPOCH_MAX.0].map(&mut term_in);
+    assert!(terms.is_sorted(), "{terms:?}");
+    assert_eq!(terms[..2], [1, (1 << 50) + 1]);
 }
