@@ -34,6 +34,9 @@ use std::collections::BTreeMap;
 
 /// The connection for requests without a session.
 pub(crate) const DIRECT_CONNECTION: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
+/// The ids between [`DIRECT_CONNECTION`] and this one belong to the watches of calls. At a million calls a second, they
+/// last for 142 years. A driver may use the bits from 56 upwards to tell its threads apart.
+const FIRST_SESSION_CONNECTION: ConnectionId = ConnectionId(DIRECT_CONNECTION.0 + (1 << 52));
 /// Number of connection ids reserved for each session, so that the session can be derived from a connection id.
 const CONNECTION_IDS_PER_SESSION: u64 = 1 << 40;
 /// Requests of up to this many bytes are not counted as memory, because the limit on their number is enough.
@@ -43,12 +46,12 @@ const URGENT_SESSION: usize = 0;
 
 /// The connection of a call's watches.
 pub(crate) fn watch_connection(call: CallId) -> ConnectionId {
-    ConnectionId(DIRECT_CONNECTION.0 + 1 + call.0 % (CONNECTION_IDS_PER_SESSION - 1))
+    ConnectionId(DIRECT_CONNECTION.0 + 1 + call.0)
 }
 
 /// Whether a local connection belongs to a session.
 pub(crate) fn belongs_to_session(connection: ConnectionId) -> bool {
-    connection.0 >= DIRECT_CONNECTION.0 + CONNECTION_IDS_PER_SESSION
+    connection >= FIRST_SESSION_CONNECTION
 }
 
 /// The payload of a store request that reads and writes nothing.
@@ -196,7 +199,7 @@ impl Sessions {
         // An ordinary request goes to session 1 by preference. Using a later session counts as reaching the limit.
         self.reached_limits.record("session_requests_max", !is_urgent && index > 1);
         for new_index in self.pool.len() as u64..=index as u64 {
-            let connection = ConnectionId(DIRECT_CONNECTION.0 + (new_index + 1) * CONNECTION_IDS_PER_SESSION);
+            let connection = ConnectionId(FIRST_SESSION_CONNECTION.0 + new_index * CONNECTION_IDS_PER_SESSION);
             self.pool.push(Session::new(connection, self.seed.wrapping_add(new_index), now));
         }
         self.tenant_and_urgency.resize(self.pool.len(), Default::default());
@@ -247,8 +250,7 @@ impl Sessions {
     /// The index of the session that currently uses `connection`. `None` for an earlier connection of a session, so
     /// that late responses on such a connection are discarded.
     fn index_of(&self, connection: ConnectionId) -> Option<usize> {
-        let index =
-            (connection.0.checked_sub(DIRECT_CONNECTION.0)? / CONNECTION_IDS_PER_SESSION).checked_sub(1)? as usize;
+        let index = (connection.0.checked_sub(FIRST_SESSION_CONNECTION.0)? / CONNECTION_IDS_PER_SESSION) as usize;
         self.pool.get(index)?.uses_connection(connection).then_some(index)
     }
 

@@ -1,13 +1,17 @@
 //! Tests of watches: the order of responses, limits, and progress notifications.
 
 use super::{TestCall, World, bytes};
-use crate::messages::{
-    etcdserverpb::{
-        CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RequestOp,
-        TxnRequest, TxnResponse, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-        WatchResponse, request_op::Request, watch_create_request::FilterType, watch_request::RequestUnion,
+use crate::{
+    ids::CallId,
+    messages::{
+        etcdserverpb::{
+            CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RequestOp,
+            TxnRequest, TxnResponse, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+            WatchResponse, request_op::Request, watch_create_request::FilterType, watch_request::RequestUnion,
+        },
+        mvccpb::event::EventType,
     },
-    mvccpb::event::EventType,
+    sessions::{belongs_to_session, watch_connection},
 };
 use iosdb_core::{
     Nanos, Revision,
@@ -352,4 +356,13 @@ fn watch_that_is_reopened_inside_a_revision_repeats_no_event() {
     world.run();
     world.advance_time(Nanos::secs(1));
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 +b@2 r2"]);
+}
+
+#[test]
+fn the_watches_of_an_old_call_never_share_their_connection_with_a_new_call() {
+    // At a million calls a second, the last of these calls starts after 71 years.
+    let calls = (1..=51).flat_map(|exponent| [(1 << exponent) - 1, 1 << exponent]).map(CallId);
+    let connections: Vec<_> = calls.map(watch_connection).collect();
+    assert!(connections.is_sorted_by(|earlier, later| earlier < later), "{connections:?}");
+    assert!(!connections.into_iter().any(belongs_to_session));
 }
