@@ -303,7 +303,8 @@ impl DirectConnection {
     fn send(&mut self, plaintext: &[u8]) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return self.socket.write_all(plaintext) };
         tls.send(plaintext);
-        self.socket.write_all(&tls.take_output())
+        self.socket.write_all(&tls.take_output())?;
+        tls.check_failure().map_err(io::Error::other)
     }
 
     fn read_response(&mut self) -> Result<ClientResponse, MemberError> {
