@@ -102,7 +102,8 @@ fn follow_cluster<S: Copy>(
     });
     let worker = Worker { job: job.clone(), schedule, dir, cluster: catalog.cluster, is_replaced: Arc::default() };
     let (results, finished) = mpsc::channel();
-    let threads = THREAD_NAMES.map(|name| worker.clone().start(name, results.clone()));
+    let threads = THREAD_NAMES.into_iter().map(|name| worker.clone().start(name, results.clone()));
+    let threads = threads.collect::<Result<Vec<_>, _>>()?;
     let options = options(job, schedule);
     let mut clock = Clock::default();
     let mut archive_writer = ArchiveWriter::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
@@ -211,12 +212,11 @@ fn has_ancestor(job: &BackupJob, timeline_catalogs: &[Catalog]) -> Result<bool, 
 impl Worker {
     /// Starts the thread for one kind of task. The channels stay short, because the archive writer issues no further
     /// task of a kind until the previous one has finished.
-    #[expect(clippy::disallowed_methods, reason = "tasks block")]
     fn start(
         self,
         name: &'static str,
         results: Sender<(Task, Result<TaskResult, BackupError>)>,
-    ) -> (Sender<Task>, thread::JoinHandle<()>) {
+    ) -> Result<(Sender<Task>, thread::JoinHandle<()>), BackupError> {
         let (sender, tasks) = mpsc::channel();
         let work = move || {
             let mut connection = None;
@@ -243,7 +243,10 @@ impl Worker {
                 }
             }
         };
-        (sender, thread::spawn(work))
+        match thread::Builder::new().spawn(work) {
+            Ok(thread) => Ok((sender, thread)),
+            Err(error) => Err(BackupError::Io { action: "start", name: "a thread".to_owned(), error }),
+        }
     }
 
     fn perform(&self, task: &Task, connection: &mut Option<Store>) -> Result<TaskResult, BackupError> {
