@@ -13,6 +13,7 @@ use crate::{
     tools::{search_path, tool},
 };
 use std::{
+    fs,
     net::Ipv4Addr,
     path::Path,
     process::{Command, Stdio},
@@ -106,6 +107,59 @@ fn an_import_continues_after_etcd_restarts() {
     let outcome = import.interrupt();
     assert!(outcome.code == Some(0) && outcome.stdout.contains("the same 2 keys and 1 lease,"), "{outcome:?}");
     assert!(target.ios(&["lease", "show", lease]).ends_with("\na\n"));
+}
+
+#[test]
+fn an_import_stops_if_etcd_restarts_without_its_data() {
+    for (new_writes, is_compacted, reason) in
+        [(0, false, "the revision of etcd has fallen"), (12, false, "\"a\""), (12, true, "\"a\"")]
+    {
+        let target = one_member_cluster();
+        let address = unique_loopback_address();
+        let etcd = Etcd::start(address, target.root.path());
+        let url = etcd.url.clone();
+        etcd.etcdctl(&["put", "a", "1"]);
+        etcd.etcdctl(&["put", "b", "1"]);
+        let mut import = Import::start(&target, &url, &[]);
+        import.expect("press Ctrl-C");
+        let mut emptied = None;
+        import.while_suspended(|| {
+            drop(etcd);
+            fs::remove_dir_all(target.root.path().join("etcd")).unwrap();
+            let etcd = emptied.insert(Etcd::start(address, target.root.path()));
+            for _ in 0..new_writes {
+                etcd.etcdctl(&["put", "b", "2"]);
+            }
+            if is_compacted {
+                etcd.etcdctl(&["compact", &new_writes.to_string()]);
+            }
+        });
+        import.expect_conflict(reason);
+        Import::start(&target, &url, &["--replace"]).expect_conflict(reason);
+        assert_eq!(target.ios(&["ls"]), "a, 1\nb, 1\n");
+    }
+}
+
+#[test]
+fn an_import_repairs_changes_that_etcd_has_compacted() {
+    let target = one_member_cluster();
+    let address = unique_loopback_address();
+    let etcd = Etcd::start(address, target.root.path());
+    for key in ["a", "b", "c"] {
+        etcd.etcdctl(&["put", key, "1"]);
+    }
+    let mut import = Import::start(&target, &etcd.url, &[]);
+    import.expect("press Ctrl-C");
+    let mut restarted = None;
+    import.while_suspended(|| {
+        drop(etcd);
+        let etcd = restarted.insert(Etcd::start(address, target.root.path()));
+        etcd.etcdctl(&["del", "b"]);
+        etcd.etcdctl(&["put", "c", "2"]);
+        assert!(etcd.etcdctl(&["compact", "6"]).starts_with("compacted"));
+    });
+    eventually("the changes are copied", || target.ios(&["ls"]) == "a, 1\nc, 2\n");
+    assert_eq!(import.interrupt().code, Some(0));
 }
 
 #[test]

@@ -190,7 +190,8 @@ pub enum KvCommand {
     ///
     /// With --etcd, the command copies all keys and leases, and then keeps copying changes as they happen. When you
     /// press Ctrl-C, it compares both stores. If they match, it copies the users and roles, and its last line says that
-    /// clients can switch to Ios. If they differ, the exit code is not 0.
+    /// clients can switch to Ios. If they differ, the exit code is not 0. The import also stops if another client
+    /// writes to Ios, or if etcd loses its data.
     #[command(before_help = "Examples:\n  ios export > backup.jsonl; ios import backup.jsonl\n  \
                              zcat sessions.jsonl.gz | ios import - --replace --prefix sessions/\n  \
                              ios import --etcd http://10.0.0.7:2379")]
@@ -204,6 +205,10 @@ pub enum KvCommand {
         /// that prefix are deleted. When importing a file, you must also give --prefix or --all
         #[arg(long)]
         replace: bool,
+        /// With --etcd and --replace: start even if other clients have written to Ios since an earlier import, or if
+        /// etcd no longer has the data of that import. Whatever etcd does not have is lost
+        #[arg(long, requires_all = ["address", "replace"], conflicts_with = "file")]
+        accept_loss: bool,
         /// Change only keys with this prefix. The file must be an export of this prefix or of a longer prefix. With
         /// this option, the import does not raise the store's revision to the revision of the export
         #[arg(long, conflicts_with = "address")]

@@ -30,6 +30,7 @@ use crate::{
     process::output::{format_cell, format_table, print_bytes, print_notice},
 };
 use arguments::{Delete, Etcd, KvCommand, List, Selection};
+use etcd::ExistingKeys;
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
 use iosdb_core::{LeaseId, Nanos, Revision};
 use iosdb_store::{
@@ -86,8 +87,13 @@ fn dispatch(store: &Store, global: &Global, command: &KvCommand, value: &[u8]) -
             let prefix = prefix.as_ref().map_or(&b""[..], |prefix| prefix.as_bytes());
             point_in_time::resolve_revision(*at, store).and_then(|at| dump::export(store, global, prefix, at))
         }
-        KvCommand::Import { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
-            etcd::import(store, global, url, etcd, *replace)
+        KvCommand::Import { etcd: etcd @ Etcd { address: Some(url), .. }, replace, accept_loss, .. } => {
+            let existing_keys = match (replace, accept_loss) {
+                (false, _) => ExistingKeys::Reject,
+                (true, false) => ExistingKeys::Replace,
+                (true, true) => ExistingKeys::Discard,
+            };
+            etcd::import(store, global, url, etcd, existing_keys)
         }
         KvCommand::Import { file, replace, prefix, all, .. } => dump::import(
             store,

@@ -8,7 +8,7 @@ use crate::fixture::{
     unique_loopback_address,
 };
 use iosdb_client::{Operation, Store, Transaction};
-use iosdb_core::Nanos;
+use iosdb_core::{LeaseId, Nanos};
 use std::{
     sync::atomic::{AtomicBool, Ordering},
     time::{Duration, Instant},
@@ -161,4 +161,145 @@ fn import_respects_the_request_limit_and_reports_an_oversized_key() {
     store.put("long", vec![b'v'; 300_000]).unwrap();
     let ImportOutput { code, notices, .. } = import.wait();
     assert!(code == Some(4) && notices.contains("\"long\" cannot be copied"), "{notices}");
+}
+
+/// An import that has copied the keys `a`, `b` and `c`, with its source and its target.
+fn following_import() -> (Import, Cluster, Cluster) {
+    let source = one_member_cluster();
+    let target = one_member_cluster();
+    source.ios(&["txn", "put a 1; put b 1; put c 1"]);
+    let mut import = Import::start(&target, &source_url(&source), &[]);
+    import.expect("press Ctrl-C");
+    (import, source, target)
+}
+
+fn compact(cluster: &Cluster) {
+    cluster.ios(&["compact", &current_revision(cluster).to_string()]);
+}
+
+#[test]
+fn an_import_keeps_what_another_client_writes_and_stops() {
+    for (change, reason, expected_keys) in [
+        ("put b mine", "wrote \"b\"", "a, 1\nb, mine\nc, 1\n"),
+        ("delete b", "deleted \"b\"", "a, 1\nc, 1\n"),
+        ("put new mine", "wrote \"new\"", "a, 1\nb, 1\nc, 1\nnew, mine\n"),
+    ] {
+        let (import, source, target) = following_import();
+        // The import gets the change of its source before it has a reason to look at Ios.
+        import.while_suspended(|| {
+            target.ios(&["txn", change]);
+            source.ios(&["txn", "put b 2; put new 2"]);
+        });
+        import.expect_conflict(reason);
+        assert_eq!(target.ios(&["ls"]), expected_keys);
+    }
+}
+
+#[test]
+fn an_import_notices_another_client_after_both_stores_are_compacted() {
+    for (change, reason, expected_keys) in [
+        ("put new mine", "wrote \"new\"", "a, 1\nb, 1\nc, 1\nnew, mine\n"),
+        ("delete b", "the stores differ in \"b\"", "a, 1\nc, 1\n"),
+    ] {
+        let (import, source, target) = following_import();
+        import.while_suspended(|| {
+            target.ios(&["txn", change]);
+            // The expiry of a lease makes the newest change one that the import tolerates.
+            target.ios(&["put", "ending", "1", "--ttl", "500ms"]);
+            eventually("the lease expires", || target.ios(&["ls"]) == expected_keys);
+            compact(&target);
+            compact(&source);
+        });
+        import.expect_conflict(reason);
+        assert_eq!(target.ios(&["ls"]), expected_keys);
+    }
+}
+
+#[test]
+fn an_import_repairs_a_lease_that_has_expired_only_in_ios() {
+    let (import, source, target) = following_import();
+    let store = Store::new(source.client_addresses(), Duration::from_secs(20)).unwrap();
+    let lease = store.grant_with_keep_alive(Duration::from_secs(4)).unwrap();
+    store.put_with_lease("leased", "1", lease.id()).unwrap();
+    eventually("the key is copied", || target.ios(&["count"]) == "4\n");
+    import.while_suspended(|| {
+        eventually("the lease expires in Ios", || target.ios(&["count"]) == "3\n");
+        store.put_with_lease("leased", "2", lease.id()).unwrap();
+    });
+    eventually("the key is copied again", || target.ios(&["ls", "leased"]) == "leased, 2\n");
+    let output = import.interrupt();
+    assert!(output.code == Some(0) && output.stdout.contains("the same 4 keys"), "{output:?}");
+}
+
+#[test]
+fn a_resumed_import_keeps_what_was_written_between_the_runs() {
+    let (import, source, target) = following_import();
+    assert_eq!(import.interrupt().code, Some(0));
+    let resume = |options: &[&str]| Import::start(&target, &source_url(&source), options);
+    target.ios(&["delete", "b"]);
+    resume(&["--replace"]).expect_conflict("deleted \"b\"");
+    target.ios(&["put", "a", "mine"]);
+    target.ios(&["put", "new", "mine"]);
+    compact(&target);
+    resume(&["--replace"]).expect_conflict("wrote \"new\"");
+    assert_eq!(target.ios(&["ls"]), "a, mine\nc, 1\nnew, mine\n");
+
+    for options in [&["--replace", "--accept-loss"][..], &["--replace"]] {
+        resume(options).expect("3 keys are copied");
+        assert_eq!(target.ios(&["ls"]), "a, 1\nb, 1\nc, 1\n");
+    }
+    let other_source = one_member_cluster();
+    Import::start(&target, &source_url(&other_source), &["--replace"]).expect_conflict("the cluster id of etcd");
+}
+
+#[test]
+fn replace_deletes_the_keys_of_a_cluster_that_no_import_has_filled() {
+    let source = one_member_cluster();
+    let target = one_member_cluster();
+    // The key is too long for a condition of its own.
+    let long_key = "k".repeat(70_000);
+    source.ios(&["put", &long_key, "1"]);
+    target.ios(&["put", "old", "1"]);
+    for _ in 0..2 {
+        Import::start(&target, &source_url(&source), &["--replace"]).expect("1 key is copied");
+        assert!(target.ios(&["ls"]) == format!("{long_key}, 1\n"));
+    }
+}
+
+#[test]
+fn an_import_does_not_use_the_lease_of_another_client() {
+    let source = one_member_cluster();
+    let target = one_member_cluster();
+    for cluster in [&source, &target] {
+        let grant = iosdb_store::Operation::Grant { lease: LeaseId(7), ttl: Nanos::secs(600) };
+        Store::new(cluster.client_addresses(), Duration::from_secs(20)).unwrap().execute(grant).unwrap();
+    }
+    Import::start(&target, &source_url(&source), &[]).expect_conflict("already exists in Ios");
+}
+
+#[test]
+fn an_import_keeps_a_role_that_was_changed_while_it_ran() {
+    let (import, source, target) = following_import();
+    for cluster in [&source, &target] {
+        cluster.ios(&["role", "add", "app"]);
+    }
+    let output = import.interrupt();
+    assert!(output.code == Some(4) && output.notices.contains("would overwrite [\"app\"]"), "{output:?}");
+}
+
+#[test]
+fn an_export_keeps_what_another_client_writes_to_etcd() {
+    for (change, expected_keys) in [("put new mine", "a, 1\nnew, mine\n"), ("delete a", "")] {
+        let source = one_member_cluster();
+        let target = one_member_cluster();
+        source.ios(&["put", "a", "1"]);
+        let store = Store::new(target.client_addresses(), Duration::from_secs(20)).unwrap();
+        let mut watch = store.watch("a").unwrap();
+        let export = Import::run(&mut source.command(&["export", "--etcd", &source_url(&target)]));
+        watch.next().unwrap().unwrap();
+        // The export waits a second between its first two passes.
+        export.while_suspended(|| _ = target.ios(&["txn", change]));
+        export.expect_conflict("another client has changed");
+        assert_eq!(target.ios(&["ls"]), expected_keys);
+    }
 }

@@ -39,6 +39,15 @@ const CONCURRENT_CALLS_MAX: usize = 64;
 /// A server may take this long to prepare a snapshot.
 const SNAPSHOT_TIMEOUT: Nanos = Nanos::secs(300);
 
+/// How far an etcd cluster has got.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Position {
+    pub cluster: u64,
+    pub revision: i64,
+    /// The commit index of its Raft log.
+    pub log_index: u64,
+}
+
 pub struct EtcdClient {
     stream: Stream,
     client: Client,
@@ -113,9 +122,24 @@ impl EtcdClient {
 
     /// The current revision.
     pub fn revision(&mut self) -> Result<i64, CallError> {
-        let request = RangeRequest { key: FIRST_KEY, count_only: true, ..Default::default() };
-        let response: RangeResponse = self.call("/etcdserverpb.KV/Range", &request)?;
-        Ok(response.header.unwrap_or_default().revision)
+        Ok(self.count(&FIRST_KEY, 0)?.header.unwrap_or_default().revision)
+    }
+
+    pub fn position(&mut self) -> Result<Position, CallError> {
+        // A status is local to the member. The linearizable read before it makes the member catch up.
+        let header = self.count(&FIRST_KEY, 0)?.header.unwrap_or_default();
+        let status: StatusResponse = self.call("/etcdserverpb.Maintenance/Status", &())?;
+        Ok(Position { cluster: header.cluster_id, revision: header.revision, log_index: status.raft_index })
+    }
+
+    /// Whether `key` existed at `revision`.
+    pub fn had_key(&mut self, key: &Bytes, revision: i64) -> Result<bool, CallError> {
+        Ok(self.count(key, revision)?.count > 0)
+    }
+
+    fn count(&mut self, key: &Bytes, revision: i64) -> Result<RangeResponse, CallError> {
+        let request = RangeRequest { key: key.clone(), revision, count_only: true, ..Default::default() };
+        self.call("/etcdserverpb.KV/Range", &request)
     }
 
     /// An upper bound on the size that the keys and leases would have in Ios. It is cheap, but it includes the history.
@@ -169,7 +193,11 @@ impl EtcdClient {
     }
 
     /// Calls the gRPC method `path` once per request, with several calls in flight. Returns each call's result.
-    pub fn call_all(&mut self, path: &str, requests: &[impl Message]) -> Result<Vec<Result<(), CallError>>, CallError> {
+    pub fn call_all<R: Message + Default>(
+        &mut self,
+        path: &str,
+        requests: &[impl Message],
+    ) -> Result<Vec<Result<R, CallError>>, CallError> {
         let mut results = Vec::new();
         for chunk in requests.chunks(CONCURRENT_CALLS_MAX) {
             let calls: Vec<ClientCall> =

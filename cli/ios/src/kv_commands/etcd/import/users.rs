@@ -1,12 +1,13 @@
 //! Copies the users and roles of etcd. They are read from a snapshot, because etcd's API does not reveal password
 //! hashes.
 
-use super::{CopyError, EtcdClient, snapshot::read_snapshot};
+use super::{Conflict, CopyError, EtcdClient, snapshot::read_snapshot};
 use crate::{
     exit::{CommandError, Exit},
     process::output::print_notice,
 };
 use iosdb_client::{Store, StoreError};
+use iosdb_core::permissions::AuthStatus;
 use iosdb_gateway::{
     Code,
     database::AuthState,
@@ -14,11 +15,12 @@ use iosdb_gateway::{
 };
 use iosdb_store::auth::{AuthReply, AuthRequest, Permission, ROOT};
 
-#[derive(Default)]
 pub struct Users {
     pub access: AuthState,
     /// The result of [`query_auth_version`] before `access` was read.
     auth_version: Option<(bool, u64)>,
+    /// The auth revision of Ios when the import began.
+    ios_auth_revision: u64,
 }
 
 /// Whether authentication is enabled, and etcd's auth revision, which changes whenever a user or a role does. Returns
@@ -32,6 +34,10 @@ fn query_auth_version(etcd: &mut EtcdClient) -> Result<Option<(bool, u64)>, Copy
 }
 
 impl Users {
+    pub fn new(store: &Store) -> Result<Self, CopyError> {
+        Ok(Self { access: AuthState::default(), auth_version: None, ios_auth_revision: auth_status(store)?.revision })
+    }
+
     pub fn have_changed(&self, etcd: &mut EtcdClient) -> Result<bool, CopyError> {
         Ok(query_auth_version(etcd)? != self.auth_version)
     }
@@ -42,20 +48,29 @@ impl Users {
         if version.is_none() || version != self.auth_version {
             let is_empty = etcd.call::<AuthUserListResponse>("/etcdserverpb.Auth/UserList", &())?.users.is_empty()
                 && etcd.call::<AuthRoleListResponse>("/etcdserverpb.Auth/RoleList", &())?.roles.is_empty();
-            *self = Self {
-                access: if is_empty { AuthState::default() } else { download_access(etcd)? },
-                auth_version: version,
-            };
+            self.access = if is_empty { AuthState::default() } else { download_access(etcd)? };
+            self.auth_version = version;
         }
         Ok(())
     }
 
     /// The requests that give Ios these users and roles. The import is logged in to Ios as `login`. That user comes
-    /// last, because the final requests may take away the import's own permissions.
+    /// last, because the final requests may take away the import's own permissions. Fails if the requests might
+    /// overwrite a change that was made in Ios during the import.
     pub fn import_requests(&self, store: &Store, login: Option<&str>) -> Result<Vec<Vec<u8>>, CopyError> {
         let AuthState { is_enabled, users, roles } = &self.access;
         let old_users = query_names(store, AuthRequest::Users)?;
         let old_roles = query_names(store, AuthRequest::Roles)?;
+        let status = auth_status(store)?;
+        // Ios does not show password hashes, so it is unknown which user or role has changed.
+        if status.revision != self.ios_auth_revision {
+            let common_users = old_users.iter().filter(|user| users.contains_key(*user));
+            let common_roles = old_roles.iter().filter(|role| roles.contains_key(*role));
+            let names: Vec<String> = common_users.chain(common_roles).cloned().collect();
+            if !names.is_empty() {
+                return Err(Conflict::UsersChanged { names }.into());
+            }
+        }
         let mut requests = Vec::new();
         let mut push = |request: AuthRequest<'_>| requests.push(request.to_bytes().to_vec());
         for (role, permissions) in roles {
@@ -89,7 +104,7 @@ impl Users {
                 push(AuthRequest::SetPassword { name: user, password });
             }
         }
-        match (is_enabled, is_auth_enabled(store)?) {
+        match (is_enabled, status.is_enabled) {
             (true, false) => push(AuthRequest::Enable),
             (false, true) => print_notice("warning: unlike etcd, Ios has authentication on, so clients have to log in"),
             _ => {}
@@ -109,8 +124,11 @@ fn download_access(etcd: &mut EtcdClient) -> Result<AuthState, CopyError> {
     })
 }
 
-pub fn is_auth_enabled(store: &Store) -> Result<bool, CopyError> {
-    Ok(matches!(send_request(store, &AuthRequest::Status.to_bytes())?, AuthReply::Status(status) if status.is_enabled))
+pub fn auth_status(store: &Store) -> Result<AuthStatus, CopyError> {
+    match send_request(store, &AuthRequest::Status.to_bytes())? {
+        AuthReply::Status(status) => Ok(status),
+        _ => Err(StoreError::UnexpectedReply.into()),
+    }
 }
 
 fn query_names(store: &Store, request: AuthRequest<'_>) -> Result<Vec<String>, CopyError> {
