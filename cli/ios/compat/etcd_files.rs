@@ -208,7 +208,10 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     let rejected = shell(&machine, &ios_etcd("etcd", host)).output().unwrap();
     assert!(String::from_utf8_lossy(&rejected.stderr).contains("--for-etcd"), "{rejected:?}");
 
-    run(&machine, &documented_command("--for-etcd", host));
+    let restore = documented_command("--for-etcd", host);
+    let (code, text) = exit_code_and_output(&mut shell(&machine, &restore));
+    assert!(code == 4 && text.contains("1 write that the backup lacks:\n  put late\n"), "{text}");
+    run(&machine, &format!("{restore} --accept-loss"));
     assert_etcd_fails(&machine, host);
     let ios = start("etcd", host);
     await_keys(&address);
@@ -238,4 +241,75 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     run(&machine, &documented_command("mv /var", host));
     run(&machine, &documented_command("restore ios.db", host));
     await_keys(&Etcd::start(host, machine.root.path()).address);
+}
+
+/// Runs `etcdctl` commands that are separated by semicolons.
+fn run_script(etcd: &Etcd, script: &str) {
+    for line in script.split("; ").filter(|line| !line.is_empty()) {
+        assert_success(&etcdctl_at(&etcd.address, &line.split(' ').collect::<Vec<_>>()).output().unwrap());
+    }
+}
+
+fn restore_in_place(machine: &Cluster, arguments: &str) -> (i32, String) {
+    exit_code_and_output(&mut shell(machine, &format!("ios restore {arguments} --data etcd --for-etcd")))
+}
+
+#[test]
+fn a_restore_in_place_names_the_writes_that_its_snapshot_lacks() {
+    let machine = unformatted_cluster(1);
+    let host = unique_loopback_address();
+    let etcd = Etcd::start(host, machine.root.path());
+    let save = |name: &str| run_script(&etcd, &format!("snapshot save {}", machine.root.path().join(name).display()));
+    let granted = etcd.etcdctl(&["lease", "grant", "3000"]);
+    let lease = granted.split(' ').nth(1).unwrap();
+    run_script(&etcd, &format!("put changed 1; put deleted 1; put same 1; put leased 1 --lease {lease}"));
+    save("old.db");
+    run_script(&etcd, "put changed 2; del deleted; put new 1; role add app; compact 8");
+    save("new.db");
+    // When the applications are stopped, their leases end. That is no loss.
+    run_script(&etcd, &format!("lease revoke {lease}"));
+    drop(etcd);
+    run(&machine, "cp -r etcd stopped");
+    let expected = "4 writes that the backup lacks:\n  put changed\n  put new\n  delete deleted\n  a change of users";
+    // In the second round, the member has crashed, and the writes are only in its WAL.
+    for damage in ["true", "head -c -32 old.db >etcd/member/snap/db"] {
+        run(&machine, "rm -r etcd");
+        run(&machine, "cp -r stopped etcd");
+        run(&machine, damage);
+        let files = run(&machine, "find etcd");
+        let (code, text) = restore_in_place(&machine, "old.db");
+        assert!(code == 4 && text.contains(expected) && run(&machine, "find etcd") == files, "{text}");
+        let (code, text) = restore_in_place(&machine, "- <new.db");
+        assert!(code == 0 && !text.contains("lacks"), "{text}");
+        // A second restore must not replace the newer snapshot either.
+        assert_eq!(restore_in_place(&machine, "old.db").0, 4);
+        let (code, text) = restore_in_place(&machine, "old.db --accept-loss");
+        assert!(code == 0 && text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn a_restore_in_place_rejects_the_newer_snapshot_of_another_cluster() {
+    let machine = unformatted_cluster(1);
+    let other = Etcd::start(unique_loopback_address(), &machine.root.path().join("other"));
+    let snapshot = machine.root.path().join("other.db");
+    run_script(&other, &format!("put a 1; put a 2; put a 3; snapshot save {}", snapshot.display()));
+    run_script(&Etcd::start(unique_loopback_address(), machine.root.path()), "put mine 1");
+    let (code, text) = restore_in_place(&machine, "other.db");
+    assert!(code == 4 && text.contains("put mine"), "{text}");
+}
+
+#[test]
+fn ios_etcd_does_not_drop_writes_that_are_only_in_a_separate_wal() {
+    let machine = unformatted_cluster(1);
+    let host = unique_loopback_address();
+    let path = |name: &str| machine.root.path().join(name).display().to_string();
+    let etcd = Etcd::start_with_flags(host, machine.root.path(), &["--wal-dir", &path("wal")]);
+    run_script(&etcd, &format!("put a 1; snapshot save {}; put late 1", path("etcd.db")));
+    drop(etcd);
+    run(&machine, "head -c -32 etcd.db >etcd/member/snap/db");
+    assert_eq!(restore_in_place(&machine, "etcd.db").0, 0);
+    let line = format!("timeout 20 {} --wal-dir wal", ios_etcd("etcd", host));
+    let (code, text) = exit_code_and_output(&mut shell(&machine, &line));
+    assert!(code == 2 && text.contains("put late"), "{text}");
 }

@@ -2,14 +2,18 @@
 
 use crate::{
     error::{BackupError, Defect, io_error},
+    file::Backup,
     input::{self, Decryption},
     location::{Location, open_file},
 };
 use iosdb_core::{ClusterId, service::Machine};
-use iosdb_gateway::database::{Database, DatabaseError, Inventory, MAGIC_END, State, Wal, is_database};
+use iosdb_gateway::database::{
+    Database, DatabaseError, EtcdProgress, EtcdWrite, Inventory, MAGIC_END, State, Wal, is_database,
+};
 use iosdb_store::Store;
 use rustix::fs::OFlags;
 use std::{
+    collections::BTreeSet,
     fs::{File, TryLockError},
     io::{self, BufReader, Cursor, Read, Seek},
     os::unix::fs::FileExt,
@@ -24,20 +28,26 @@ pub const DATABASE: &str = "snap/db";
 /// its pages have to be accessed in random order.
 const STREAM_BYTES_MAX: u64 = 8 << 30;
 
-/// Reads the state from `content`, the decoded content of `file`. Returns the state, and the size of the content.
-pub(crate) fn read(file: &Location, content: impl Read, empty: Machine<Store>) -> Result<(State, u64), BackupError> {
+/// Reads the state from `content`, the decoded content of `file`. Also returns the size of the content.
+pub(crate) fn read(
+    file: &Location,
+    content: impl Read,
+    empty: Machine<Store>,
+) -> Result<(State, EtcdProgress, u64), BackupError> {
     if let Some(plain) = open_plain(file)? {
         let bytes = plain.metadata().map_err(file.error("read"))?.len();
-        let state = open_verified(file, plain, member_directory(file))?.state(empty);
-        return Ok((state.map_err(database_error(file))?, bytes));
+        let mut database = open_verified(file, plain, member_directory(file))?;
+        let progress = database.progress().map_err(database_error(file))?;
+        return Ok((database.state(empty).map_err(database_error(file))?, progress, bytes));
     }
     let mut buffer = Vec::new();
     let bytes = content.take(STREAM_BYTES_MAX).read_to_end(&mut buffer).map_err(file.read_error())? as u64;
     if bytes == STREAM_BYTES_MAX {
         return Err(file.defect_error(Defect::StreamTooLong));
     }
-    let state = open_verified(file, Cursor::new(buffer), None)?.state(empty);
-    Ok((state.map_err(database_error(file))?, bytes))
+    let mut database = open_verified(file, Cursor::new(buffer), None)?;
+    let progress = database.progress().map_err(database_error(file))?;
+    Ok((database.state(empty).map_err(database_error(file))?, progress, bytes))
 }
 
 /// Measures a snapshot without holding its data in memory. If it is piped or compressed, it is first copied to a file
@@ -98,7 +108,10 @@ fn open_verified<F: Read + Seek>(
 ) -> Result<Database<F>, BackupError> {
     let mut database = Database::open(content).map_err(database_error(file))?;
     if !database.verify().map_err(database_error(file))? {
-        let wal = member.map(|member| read_wal(&member.join("wal"))).transpose()?.filter(|wal| wal.last_index > 0);
+        let wal = member
+            .map(|member| read_wal(&member.join("wal"), Wal::default()))
+            .transpose()?
+            .filter(|wal| wal.last_index > 0);
         let logged = wal.ok_or_else(|| file.defect_error(Defect::NoChecksum))?.last_request;
         let applied = database.applied_index().map_err(database_error(file))?;
         if applied < logged {
@@ -111,15 +124,45 @@ fn open_verified<F: Read + Seek>(
 /// If `etcdutl snapshot restore` has created the directory `member`, and no cluster has run on it since, returns the
 /// member names and peer URLs that the restore was given.
 pub fn restored_cluster(member: &Path, wal: &Path) -> Option<Vec<(String, String)>> {
-    let Wal { last_index, last_term, initial_cluster, .. } = read_wal(wal).ok()?;
+    let Wal { last_index, last_term, initial_cluster, .. } = read_wal(wal, Wal::default()).ok()?;
     // Only a restore takes a snapshot before the first election. Any other snapshot may have come from a leader.
     let mut snapshots = Location::Local(member.join("snap")).list().ok()?;
     snapshots.retain(|name| name.ends_with(".snap"));
     (last_term == 1 && snapshots == [format!("{last_term:016x}-{last_index:016x}.snap")]).then_some(initial_cluster)
 }
 
-fn read_wal(dir: &Path) -> Result<Wal, BackupError> {
-    let mut wal = Wal::default();
+/// The writes that `backup` lacks in the database and the WAL of a stopped member. Either of them may be missing.
+pub fn writes_missing_from(backup: &Backup, database: &Path, wal: &Path) -> Result<BTreeSet<EtcdWrite>, BackupError> {
+    let file = Location::Local(database.to_owned());
+    let Some(mut database) = open_unverified(&file)? else {
+        return logged_writes(wal, backup.etcd_progress.map_or(0, |progress| progress.applied_index));
+    };
+    let comparison = database.compare(backup.state.service(), backup.head.revision, backup.etcd_progress);
+    let mut comparison = comparison.map_err(database_error(&file))?;
+    comparison.missing_writes.extend(logged_writes(wal, comparison.last_index)?);
+    Ok(comparison.missing_writes)
+}
+
+/// The last index of etcd's log that a member's database reflects. `None` if there is no database.
+pub fn applied_index(database: &Path) -> Result<Option<u64>, BackupError> {
+    let file = Location::Local(database.to_owned());
+    open_unverified(&file)?.map(|mut database| database.applied_index().map_err(database_error(&file))).transpose()
+}
+
+/// The writes above the index `after` in the WAL in `dir`, if that directory exists.
+pub fn logged_writes(dir: &Path, after: u64) -> Result<BTreeSet<EtcdWrite>, BackupError> {
+    if !dir.try_exists().map_err(io_error("read", dir))? {
+        return Ok(BTreeSet::new());
+    }
+    Ok(read_wal(dir, Wal::with_writes_after(after))?.writes.into_iter().map(|(_, write)| write).collect())
+}
+
+/// Opens the database of a member, which may be behind its WAL. Returns `None` if `file` is not a database.
+fn open_unverified(file: &Location) -> Result<Option<Database<File>>, BackupError> {
+    open_plain(file)?.map(|plain| Database::open(plain).map_err(database_error(file))).transpose()
+}
+
+fn read_wal(dir: &Path, mut wal: Wal) -> Result<Wal, BackupError> {
     let mut names = Location::Local(dir.to_owned()).list()?;
     names.sort();
     for path in names.iter().filter(|name| name.ends_with(".wal")).map(|name| dir.join(name)) {

@@ -13,7 +13,7 @@ use iosdb_core::{
     ClusterId, Configuration, ConfigurationHistory, ConfigurationSpec, LeaseId, NodeId, UnixTime,
     service::{Costs, Machine, Service, Snapshotter, Timed},
 };
-use iosdb_gateway::database::{MAGIC_END, State, is_database};
+use iosdb_gateway::database::{EtcdProgress, MAGIC_END, State, is_database};
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Store,
@@ -81,6 +81,8 @@ pub struct Backup<S = Store> {
     pub state: Machine<S>,
     /// The configuration of the cluster from which the backup was taken.
     pub configuration: ConfigurationSpec,
+    /// `None` unless etcd has written the file.
+    pub etcd_progress: Option<EtcdProgress>,
 }
 
 impl Backup {
@@ -143,11 +145,12 @@ pub(crate) fn read_store(
         return decode(file, input, configuration, store);
     }
     store.configure(configuration);
-    let (State { machine: state, origin }, bytes) =
+    let (State { machine: state, origin }, progress, bytes) =
         etcd::read(file, input, Machine::new(store, configuration.session_ttl()))?;
     let head = Head::new(etcd::CLUSTER, NodeId(0), 0, state.revision(), state.applied());
+    let etcd_progress = origin.is_none().then_some(progress);
     let (head, configuration) = origin.unwrap_or((head, configuration.spec().clone()));
-    Ok(Backup { file: file.clone(), head, bytes, state, configuration })
+    Ok(Backup { file: file.clone(), head, bytes, state, configuration, etcd_progress })
 }
 
 fn decode<S: Service>(
@@ -168,5 +171,5 @@ fn decode<S: Service>(
             ReadError::OtherFormat(format) => UsageError::OtherFormat { name, format }.into(),
             ReadError::OtherService { theirs, ours } => UsageError::OtherService { name, theirs, ours }.into(),
         })?;
-    Ok(Backup { file: file.clone(), head, bytes, state, configuration })
+    Ok(Backup { file: file.clone(), head, bytes, state, configuration, etcd_progress: None })
 }

@@ -85,6 +85,10 @@ pub struct Restore {
     /// directory holds the files of a stopped etcd, they are moved to member/etcd-snap.old.1 and member/etcd-wal.old.1
     #[arg(long, requires = "data", conflicts_with = "drop_leases")]
     pub for_etcd: bool,
+    /// With --for-etcd: restore even if etcd's files in the directory have writes that the backup lacks, or cannot be
+    /// read
+    #[arg(long, requires = "for_etcd")]
+    pub accept_loss: bool,
     /// Restore even if the data exceeds the quota, which depends on this machine's memory, disk space and settings. The
     /// cluster then rejects writes that add data, until you have deleted enough keys
     #[arg(long, env = crate::quota::IGNORE_VARIABLE)]

@@ -167,7 +167,7 @@ fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandErr
     let BackupCounts { keys, leases, .. } = BackupCounts::of(&backup.state);
     let revision = backup.head.revision;
     let source = describe_backup_origin(&backup.file, &backup.head, backup.state.service().auth_status().is_enabled);
-    etcd_data::stage_backup(data, backup, archive.configuration)?;
+    etcd_data::stage_backup(data, backup, archive.configuration, arguments.accept_loss)?;
     let keys = format_count(keys, "key");
     let leases = format_count(leases, "lease");
     print_notice(format_args!("restored {keys} and {leases}, as of revision {revision}\n{source}"));

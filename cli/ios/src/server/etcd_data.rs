@@ -2,6 +2,7 @@
 //! itself, at its first start. It finds the state in that directory, either as a backup from `ios restore --for-etcd`,
 //! or as the result of `etcdutl snapshot restore`.
 
+use super::etcd_writes;
 use crate::{
     exit::{CommandError, Exit},
     quota::RestoreCheck,
@@ -23,11 +24,18 @@ use std::{
     sync::Arc,
 };
 
-const ETCD_MEMBER_DIRECTORY: &str = "member";
+pub(super) const ETCD_MEMBER_DIRECTORY: &str = "member";
 
-/// Leaves `backup` in the directory for `ios etcd`, and sets the files of etcd aside.
-pub fn stage_backup(data: &Path, mut backup: Backup, configuration: Configuration) -> Result<(), CommandError> {
-    if Directory::inspect(data).map_err(directory_error)? == DirectoryState::Disk {
+/// Leaves `backup` in the directory for `ios etcd`, and sets the files of etcd aside. Unless `accepts_loss` is set,
+/// fails if those files have writes that the backup lacks.
+pub fn stage_backup(
+    data: &Path,
+    mut backup: Backup,
+    configuration: Configuration,
+    accepts_loss: bool,
+) -> Result<(), CommandError> {
+    let state = Directory::inspect(data).map_err(directory_error)?;
+    if state == DirectoryState::Disk {
         return Err(usage_error(format!(
             "nothing was restored: {} holds the data of Ios. To restore, move `{ETCD_MEMBER_DIRECTORY}` away",
             data.display()
@@ -40,7 +48,13 @@ pub fn stage_backup(data: &Path, mut backup: Backup, configuration: Configuratio
         .filter(|_| database.is_file())
         .map(|file| etcd::lock(&Location::Local(database), file))
         .transpose()?;
+    // The lock keeps etcd from writing between this check and the moment at which its files are set aside.
+    etcd_writes::check(data, state, &backup, accepts_loss)?;
     let member = MemberDirectory::create(data).map_err(directory_error)?;
+    if member.contents().map_err(directory_error)? != state {
+        let message = format!("nothing was restored: another process has changed {} meanwhile", data.display());
+        return Err(CommandError::new(Exit::NotDone, message));
+    }
     let origin = (backup.head.cluster, backup.head.member);
     let history = ConfigurationHistory::new(configuration);
     file::write(&Target::ServiceFile(Directory::backup_path(data)), origin, None, &mut backup.state, &history)?;
@@ -71,6 +85,9 @@ impl BootstrapSource {
     /// other members of that cluster may have later writes.
     pub fn members(&self, flags: &Flags) -> Result<(NodeId, InitialCluster), CommandError> {
         if !self.is_etcd_format {
+            if let Some(wal) = separate_wal(flags)? {
+                etcd_writes::check_separate_wal(&flags.data(), &wal).map_err(|error| flags.error("wal-dir", error))?;
+            }
             return Ok(flags.initial_cluster()?);
         }
         let member = flags.data().join(ETCD_MEMBER_DIRECTORY);

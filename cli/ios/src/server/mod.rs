@@ -6,6 +6,7 @@ pub mod dev;
 pub mod etcd;
 pub mod etcd_data;
 mod etcd_log;
+mod etcd_writes;
 mod fault_variable;
 pub mod inspect;
 pub mod serve;

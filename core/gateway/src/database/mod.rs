@@ -18,6 +18,7 @@
 
 mod access;
 mod bolt;
+mod comparison;
 mod inventory;
 mod reader;
 mod wal;
@@ -25,6 +26,7 @@ mod writer;
 
 pub use access::{Account, AuthState};
 pub use bolt::{MAGIC_END, is_database};
+pub use comparison::{Comparison, EtcdProgress, EtcdWrite};
 pub use inventory::{Inventory, LargestEntry};
 pub use reader::{Database, State};
 pub use wal::Wal;
@@ -45,6 +47,7 @@ const IOS_KEYS: &str = "iosKeys";
 
 const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 const AUTH_ENABLED: &[u8] = b"authEnabled";
+const AUTH_REVISION: &[u8] = b"authRevision";
 const HEAD: &[u8] = b"head";
 const DIGEST: &[u8] = b"digest";
 

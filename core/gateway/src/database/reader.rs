@@ -176,7 +176,7 @@ impl<F: Read + Seek> Database<F> {
     }
 }
 
-fn decode_number(bytes: &[u8]) -> Result<u64, DatabaseError> {
+pub(super) fn decode_number(bytes: &[u8]) -> Result<u64, DatabaseError> {
     bytes.first_chunk().copied().map(u64::from_be_bytes).ok_or(INVALID_RECORD)
 }
 

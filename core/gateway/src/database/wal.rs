@@ -1,16 +1,22 @@
-//! Reads enough of etcd's write-ahead log to tell whether a member's database is up to date.
+//! Reads enough of etcd's write-ahead log to tell whether a member's database is up to date, and what it lacks.
 //!
 //! Each record is preceded by a 64-bit word that has the record's length in its low 56 bits, and is padded to a
 //! multiple of 8 bytes. The last record is followed by zeros.
 
-use super::{DatabaseError, INVALID_RECORD, decode};
-use prost::Message;
+use super::{DatabaseError, EtcdWrite, INVALID_RECORD, decode};
+use crate::messages::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest, request_op::Request};
+use prost::{
+    Message,
+    encoding::{DecodeContext, decode_key, skip_field},
+};
 use serde_json::Value;
 use std::io::{BufRead, Read};
 
 const RECORD_BYTES_MAX: u64 = 256 << 20;
 const ENTRY_RECORD: i64 = 2;
 const REQUEST_ENTRY: i32 = 0;
+/// The fields of etcd's `InternalRaftRequest` that change authentication, users or roles.
+const ACCESS_FIELDS: [u32; 11] = [1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204];
 
 #[derive(Message)]
 struct Record {
@@ -32,6 +38,18 @@ struct Entry {
     data: Vec<u8>,
 }
 
+/// The fields of etcd's `InternalRaftRequest` that write keys. The revocation of a lease is left out, because etcd also
+/// logs an expiry that way.
+#[derive(Message)]
+struct KeyRequest {
+    #[prost(message, tag = "4")]
+    put: Option<PutRequest>,
+    #[prost(message, tag = "5")]
+    delete: Option<DeleteRangeRequest>,
+    #[prost(message, tag = "6")]
+    transaction: Option<TxnRequest>,
+}
+
 #[derive(Message)]
 struct MemberChange {
     #[prost(bytes, tag = "4")]
@@ -48,9 +66,17 @@ pub struct Wal {
     pub last_request: u64,
     /// The names and peer URLs of the members at bootstrap, unless that part of the log is gone.
     pub initial_cluster: Vec<(String, String)>,
+    /// The writes above `listed_after`, with their indexes. A transaction counts with both of its branches.
+    pub writes: Vec<(u64, EtcdWrite)>,
+    listed_after: Option<u64>,
 }
 
 impl Wal {
+    /// A summary that also lists the writes above `index`.
+    pub fn with_writes_after(index: u64) -> Self {
+        Self { listed_after: Some(index), ..Self::default() }
+    }
+
     /// Reads the next file of the log.
     pub fn read(&mut self, mut file: impl BufRead) -> Result<(), DatabaseError> {
         while !file.fill_buf()?.is_empty() {
@@ -76,6 +102,10 @@ impl Wal {
         self.last_request = if is_request { index } else { self.last_request.min(index.checked_sub(1)?) };
         self.last_index = index;
         self.last_term = term;
+        self.writes.truncate(self.writes.partition_point(|(logged_at, _)| *logged_at < index));
+        if is_request && self.listed_after.is_some_and(|listed_after| index > listed_after) {
+            self.writes.extend(writes_in(&data)?.into_iter().map(|write| (index, write)));
+        }
         if term == 1 && kind != REQUEST_ENTRY {
             let member: Value = serde_json::from_slice(&decode::<MemberChange>(&data).ok()?.json).ok()?;
             for url in member["peerURLs"].as_array()? {
@@ -86,9 +116,49 @@ impl Wal {
     }
 }
 
+/// The writes that a request may make. Returns `None` if it is invalid.
+fn writes_in(request: &[u8]) -> Option<Vec<EtcdWrite>> {
+    let mut fields = request;
+    while !fields.is_empty() {
+        let (tag, wire_type) = decode_key(&mut fields).ok()?;
+        if ACCESS_FIELDS.contains(&tag) {
+            return Some(vec![EtcdWrite::Access]);
+        }
+        skip_field(wire_type, tag, &mut fields, DecodeContext::default()).ok()?;
+    }
+    // Requests of the v2 API use the same tags with other types. They write none of the keys that Ios restores.
+    let KeyRequest { put, delete, transaction } = decode(request).unwrap_or_default();
+    let mut pending = Vec::from_iter(put.map(Request::RequestPut));
+    pending.extend(delete.map(Request::RequestDeleteRange));
+    pending.extend(transaction.map(Request::RequestTxn));
+    let mut writes = Vec::new();
+    while let Some(operation) = pending.pop() {
+        match operation {
+            Request::RequestRange(_) => {}
+            Request::RequestPut(put) => writes.push(EtcdWrite::Put(put.key)),
+            Request::RequestDeleteRange(delete) => writes.push(EtcdWrite::Delete(delete.key)),
+            Request::RequestTxn(TxnRequest { success, failure, .. }) => {
+                pending.extend(success.into_iter().chain(failure).filter_map(|operation| operation.request));
+            }
+        }
+    }
+    Some(writes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writes_are_listed_unless_they_are_applied_or_replaced() {
+        let mut wal = Wal::with_writes_after(1);
+        for (index, key) in [(1, "applied"), (2, "kept"), (3, "replaced"), (4, "cut off"), (3, "last")] {
+            let put = Some(PutRequest { key: key.into(), ..Default::default() });
+            let data = KeyRequest { put, ..Default::default() }.encode_to_vec();
+            wal.append(Entry { kind: REQUEST_ENTRY, term: 2, index, data }).unwrap();
+        }
+        assert_eq!(wal.writes, [(2, EtcdWrite::Put("kept".into())), (3, EtcdWrite::Put("last".into()))]);
+    }
 
     #[test]
     fn a_record_that_is_too_long_is_invalid() {
