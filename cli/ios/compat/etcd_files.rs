@@ -313,3 +313,28 @@ fn ios_etcd_does_not_drop_writes_that_are_only_in_a_separate_wal() {
     let (code, text) = exit_code_and_output(&mut shell(&machine, &line));
     assert!(code == 2 && text.contains("put late"), "{text}");
 }
+
+/// etcd indexes a key by the revision under which its row is stored. Only etcd 3.7 shows that revision to clients, in a
+/// range with `keys_only`, so the test reads the file.
+#[test]
+fn an_ios_snapshot_stores_each_key_under_its_own_revision() {
+    let ios = one_member_cluster();
+    let host = unique_loopback_address();
+    for command in ["put b 1", "put c 1; put d 1", "put a 1", "delete c"] {
+        ios.ios(&["txn", command]);
+    }
+    let snapshot = ios.root.path().join("ios.db");
+    let mut save = etcdctl_at(&ios.etcd_address(0).to_string(), &["snapshot", "save", snapshot.to_str().unwrap()]);
+    assert_success(&save.output().unwrap());
+    let file = fs::read(&snapshot).unwrap();
+    for (key, revision) in [(b'a', 4_u64), (b'b', 2), (b'd', 3)] {
+        // A row is a revision, `_` and a counter, followed by a `KeyValue` that begins with its key.
+        let row = file.windows(20).find(|row| row[8] == b'_' && row[17..] == [0x0a, 1, key]).unwrap();
+        assert_eq!(row[..8], revision.to_be_bytes(), "{}", key as char);
+    }
+    assert!(run(&ios, "etcdutl snapshot status ios.db -w json").contains("\"revision\":5,"));
+    run(&ios, &documented_command("restore ios.db", host).replace("--bump-revision 1000000000 --mark-compacted", ""));
+    let etcd = Etcd::start(host, ios.root.path());
+    assert_eq!(etcd.etcdctl(&["get", "", "--prefix"]), "a\n1\nb\n1\nd\n1\n");
+    assert!(etcd.etcdctl(&["put", "new", "1", "-w", "json"]).contains("\"revision\":6,"));
+}

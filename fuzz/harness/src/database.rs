@@ -20,7 +20,7 @@ const RUN_MARKER: u8 = 0xfd;
 /// import, must pass the store's audit, and must have the size that its inventory has predicted.
 pub fn etcd_database(input: &[u8]) {
     let file = run_length_decode(input);
-    _ = Wal::default().read(&file[..]);
+    _ = Wal::with_writes_after(0).read(&file[..]);
     let inventory = Database::open(Cursor::new(&file)).and_then(|mut database| database.inventory());
     let Ok(State { mut machine, origin }) = read(&file) else { return };
     if origin.is_none() {
@@ -51,10 +51,16 @@ fn write(machine: &mut Machine<Store>) -> Vec<u8> {
 /// Converts a snapshot of `machine` into a database.
 fn convert(machine: &Machine<Store>, snapshot: &[u8]) -> Vec<u8> {
     let head = Head::new(ClusterId(1), NodeId(0), 0, machine.revision(), machine.applied());
-    let mut writer = Writer::new(head, iosdb_gateway::Version::default());
-    let pages: Vec<_> = snapshot.chunks(500).map(|block| writer.block(block).expect("a valid block")).collect();
-    let (layout, last_pages) = writer.finish().expect("a whole snapshot");
-    [layout.first_pages, pages.concat(), last_pages].concat()
+    // The little memory makes larger inputs take several passes.
+    let mut writer = Writer::new(head, iosdb_gateway::Version::default(), 20_000);
+    let mut pages = Vec::new();
+    while writer.needs_pass() {
+        pages.extend(snapshot.chunks(500).flat_map(|block| writer.block(block).expect("a valid block")));
+        writer.end_pass().expect("a whole snapshot");
+        pages.extend(std::iter::from_fn(|| writer.write_sorted_rows()).flatten());
+    }
+    let (layout, last_pages) = writer.finish();
+    [layout.first_pages, pages, last_pages].concat()
 }
 
 /// Decodes the run-length encoding of an input.

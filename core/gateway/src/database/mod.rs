@@ -21,6 +21,7 @@ mod bolt;
 mod comparison;
 mod inventory;
 mod reader;
+mod sorter;
 mod wal;
 mod writer;
 

@@ -18,6 +18,7 @@ use iosdb_core::{
     client::ExecutionMode,
     journal::SnapshotMeta,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection},
+    work,
 };
 use iosdb_store::{
     Keys, Operation, Range,
@@ -30,6 +31,8 @@ const RETRY_DELAY: Nanos = Nanos::millis(20);
 const TRANSFER_RETRY_TIMEOUT: Nanos = Nanos::secs(3);
 /// Maximum bytes of snapshot data in one message. This is far below the 4 MiB that gRPC clients accept by default.
 const BLOB_BYTES_MAX: usize = 1 << 20;
+/// A snapshot gets at least this much memory to sort its keys.
+const SORT_BYTES_MIN: usize = 1 << 20;
 
 pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Error> {
     call.wait_for_revision_floor().await?;
@@ -153,8 +156,13 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let (cluster, member, unix_ns) =
         call.with_member_status(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.meta.index);
-    let (layout, mut remaining_bytes) =
-        measure_database(call, snapshot.meta, Writer::new(head.clone(), call.version())).await?;
+    // The memory of all clients shrinks when the store is full, and half of a reply's limit still fits then.
+    let sort_bytes_max = (call.limits().reply_bytes_max / 2).max(SORT_BYTES_MIN);
+    let writer = || Writer::new(head.clone(), call.version(), sort_bytes_max);
+    let mut remaining_bytes = 0;
+    let count = async |pages: Vec<u8>| remaining_bytes += pages.len() as u64;
+    let layout = convert_snapshot(call, snapshot.meta, writer().for_measuring(), count).await?;
+    remaining_bytes += layout.first_pages.len() as u64;
     if layout.non_bcrypt_hashes > 0 {
         let users = layout.non_bcrypt_hashes;
         tracing::warn!(
@@ -180,28 +188,42 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
         }
     };
     send(layout.first_pages).await;
-    let mut writer = Writer::new(head, call.version());
-    for number in 0..snapshot.meta.blocks() {
-        // Read the block only when the client can take it. Otherwise the block would sit in memory.
-        call.wait_for_capacity().await;
-        let pages = writer.block(&snapshot_block(call, snapshot.meta, number).await?);
-        send(pages.map_err(|_| error::UNEXPECTED_REPLY)?).await;
-    }
-    send(writer.finish().map_err(|_| error::UNEXPECTED_REPLY)?.1).await;
+    convert_snapshot(call, snapshot.meta, writer(), send).await?;
     call.send(&response(checksum.end().into(), 0)).await;
     Ok(())
 }
 
-/// Converts a snapshot without sending it. Returns its layout, and its length without the checksum.
-async fn measure_database(call: &Call, meta: SnapshotMeta, mut writer: Writer) -> Result<(Layout, u64), Error> {
-    let mut length = 0;
-    for number in 0..meta.blocks() {
-        let pages = writer.block(&snapshot_block(call, meta, number).await?);
-        length += pages.map_err(|_| error::UNEXPECTED_REPLY)?.len() as u64;
+/// Converts a snapshot with `writer`, and passes all pages except the first ones to `send`.
+async fn convert_snapshot(
+    call: &Call,
+    meta: SnapshotMeta,
+    mut writer: Writer,
+    mut send: impl AsyncFnMut(Vec<u8>),
+) -> Result<Layout, Error> {
+    let mut charged_bytes = 0;
+    let mut update_memory = |writer: &Writer| {
+        call.release_memory(charged_bytes);
+        charged_bytes = writer.sort_bytes();
+        call.charge_memory(charged_bytes);
+    };
+    while writer.needs_pass() {
+        for number in 0..meta.blocks() {
+            // Read the block only when the client can take it. Otherwise the block would sit in memory.
+            call.wait_for_capacity().await;
+            let pages = writer.block(&snapshot_block(call, meta, number).await?);
+            update_memory(&writer);
+            send(pages.map_err(|_| error::UNEXPECTED_REPLY)?).await;
+        }
+        writer.end_pass().map_err(|_| error::UNEXPECTED_REPLY)?;
+        while let Some(pages) = writer.write_sorted_rows() {
+            update_memory(&writer);
+            call.charge_work(work::cost_of_sending(pages.len())).await;
+            send(pages).await;
+        }
     }
-    let (layout, last_pages) = writer.finish().map_err(|_| error::UNEXPECTED_REPLY)?;
-    length += (layout.first_pages.len() + last_pages.len()) as u64;
-    Ok((layout, length))
+    let (layout, last_pages) = writer.finish();
+    send(last_pages).await;
+    Ok(layout)
 }
 
 /// Waits until this member has a snapshot at `revision` or later. The member keeps that snapshot until the call ends.
