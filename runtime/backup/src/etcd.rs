@@ -2,7 +2,6 @@
 
 use crate::{
     error::{BackupError, Defect, io_error},
-    file::Backup,
     input::{self, Decryption},
     location::{Location, open_file},
 };
@@ -132,12 +131,18 @@ pub fn restored_cluster(member: &Path, wal: &Path) -> Option<Vec<(String, String
 }
 
 /// The writes that `backup` lacks in the database and the WAL of a stopped member. Either of them may be missing.
-pub fn writes_missing_from(backup: &Backup, database: &Path, wal: &Path) -> Result<BTreeSet<EtcdWrite>, BackupError> {
+/// `backup_progress` is `None` unless the backup is a snapshot of etcd.
+pub fn writes_missing_from(
+    backup: &Machine<Store>,
+    backup_progress: Option<EtcdProgress>,
+    database: &Path,
+    wal: &Path,
+) -> Result<BTreeSet<EtcdWrite>, BackupError> {
     let file = Location::Local(database.to_owned());
     let Some(mut database) = open_unverified(&file)? else {
-        return logged_writes(wal, backup.etcd_progress.map_or(0, |progress| progress.applied_index));
+        return logged_writes(wal, backup_progress.map_or(0, |progress| progress.applied_index));
     };
-    let comparison = database.compare(backup.state.service(), backup.head.revision, backup.etcd_progress);
+    let comparison = database.compare(backup.service(), backup.revision(), backup_progress);
     let mut comparison = comparison.map_err(database_error(&file))?;
     comparison.missing_writes.extend(logged_writes(wal, comparison.last_index)?);
     Ok(comparison.missing_writes)

@@ -69,7 +69,7 @@ fn missing_writes(data: &Path, state: DirectoryState, backup: &Backup) -> Result
             wal = last_set_aside(data, "wal").unwrap_or(wal);
         }
     }
-    etcd::writes_missing_from(backup, &snap.join("db"), &wal)
+    etcd::writes_missing_from(&backup.state, backup.etcd_progress, &snap.join("db"), &wal)
 }
 
 /// The name under which a restore has last set etcd's directory `name` aside.
