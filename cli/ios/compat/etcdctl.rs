@@ -105,6 +105,7 @@ fn etcdctl_commands_work() {
     let save = etcdctl(&cluster, &[0], &["snapshot", "save", snapshot.to_str().unwrap()]);
     assert!(output_of(save, "").contains("saved"));
     assert!(has_no_secret(&snapshot));
+    assert!(!cluster.ios(&["backup", "inspect", snapshot.to_str().unwrap()]).contains("stale"));
     let restored = restore_cluster(1, &snapshot, &[]);
     assert_eq!(restored.ios(&["get", "s"]), "1\n");
 }
@@ -257,6 +258,7 @@ fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     assert_success(
         &at_survivor(&["snapshot", "save", file.to_str().unwrap(), "--command-timeout=20s"]).output().unwrap(),
     );
+    assert!(cluster.ios(&["backup", "inspect", file.to_str().unwrap()]).contains("taken without a quorum"));
     assert!(fs::read(file).unwrap().windows(4).any(|part| part == b"kept"));
     // `etcdctl watch` requires a leader, so this watch uses HTTP directly.
     let body = r#"{"create_request":{"key":"Yg=="}}{"create_request":{"key":"YQ==","start_revision":1}}"#;

@@ -100,9 +100,21 @@ impl Call {
         execution_mode: ExecutionMode,
         payload: Bytes,
     ) -> Result<(Revision, Bytes), Error> {
-        let mut execution = pin!(self.execute(execution_mode, payload.clone()));
+        match self.execute_while_led(execution_mode, payload.clone()).await {
+            Some(result) => result,
+            None => self.execute(ExecutionMode::Read(ReadMode::Stale), payload).await,
+        }
+    }
+
+    /// Executes a request that changes nothing. Returns `None` as soon as this member has no leader.
+    pub(super) async fn execute_while_led(
+        &self,
+        execution_mode: ExecutionMode,
+        payload: Bytes,
+    ) -> Option<Result<(Revision, Bytes), Error>> {
+        let mut execution = pin!(self.execute(execution_mode, payload));
         let mut check_at = Time::ZERO;
-        let executed = poll_fn(|context| {
+        poll_fn(|context| {
             if self.with_member_status(|member| member.status.leader.is_none()) {
                 return Poll::Ready(None);
             }
@@ -111,11 +123,8 @@ impl Call {
                 check_at = self.now() + LEADER_CHECK_INTERVAL;
             }
             execution.as_mut().poll(context).map(Some)
-        });
-        match executed.await {
-            Some(result) => result,
-            None => self.execute(ExecutionMode::Read(ReadMode::Stale), payload).await,
-        }
+        })
+        .await
     }
 
     /// The current revision of the cluster.

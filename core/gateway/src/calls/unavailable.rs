@@ -16,9 +16,9 @@ use crate::{
     error::{self, Code, Error, Kind},
     grpc::GoClient,
     ids::RequestId,
-    sessions::Submission,
+    sessions::{Submission, empty_request},
 };
-use iosdb_core::{Nanos, Revision, Time, Unavailability, Unavailable, client::ExecutionMode};
+use iosdb_core::{Nanos, Revision, Time, Unavailability, Unavailable, client::ExecutionMode, message::ReadMode};
 use std::{future::poll_fn, pin::pin, task::Poll};
 
 /// Calls of etcd's Go client are rejected once the member has been unavailable for this long. Most elections end
@@ -154,14 +154,20 @@ impl Call {
         .await
     }
 
-    /// The revision that a snapshot must include: that of the cluster, or without a leader that of this member. Fails
-    /// if the member has a leader but stays behind it.
-    pub async fn snapshot_revision(&self) -> Result<Revision, Error> {
+    /// The revision of the cluster, which a snapshot must include. `None` if this member has no leader to confirm it.
+    /// Fails if the member has a leader but stays behind it.
+    pub async fn snapshot_revision(&self) -> Result<Option<Revision>, Error> {
         // This turns off the usual rejection, so the request is retried while the member catches up.
         self.inbox.borrow_mut().has_had_effect = true;
         let give_up_at = self.now() + SNAPSHOT_CATCH_UP_TIMEOUT;
         // Use a write, not a read. A member cannot take a snapshot of an empty log, and the write adds a log entry.
-        let mut request = pin!(self.current_or_local_revision(ExecutionMode::Write));
+        let mut request = pin!(async {
+            match self.execute_while_led(ExecutionMode::Write, empty_request()).await {
+                Some(result) => Ok(Some(result?.0)),
+                // The local read fails if the member cannot serve this caller at all.
+                None => self.execute(ExecutionMode::Read(ReadMode::Stale), empty_request()).await.map(|_| None),
+            }
+        });
         poll_fn(|context| {
             let result = request.as_mut().poll(context);
             if result.is_pending()

@@ -144,18 +144,19 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
 }
 
 /// Sends a backup of this member's state, which includes every write that was acknowledged before the call. If there is
-/// no leader, the backup contains only what this member has applied. That way, data can be saved even from a cluster
-/// without a quorum. A member that has a leader but stays behind it rejects the call.
+/// no leader, the backup contains only what this member has applied, and is marked as stale. That way, data can be
+/// saved even from a cluster without a quorum. A member that has a leader but stays behind it rejects the call.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.next_message().await.ok_or(error::MISSING_REQUEST)?;
     let current = call.snapshot_revision().await.map_err(|error| call.snapshot_error(error))?;
     if call.with_member_status(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);
     }
-    let snapshot = durable_snapshot(call, current).await?;
+    let snapshot = durable_snapshot(call, current.unwrap_or_default()).await?;
     let (cluster, member, unix_ns) =
         call.with_member_status(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.meta.index);
+    let head = Head { is_stale: current.is_none(), ..head };
     // The memory of all clients shrinks when the store is full, and half of a reply's limit still fits then.
     let sort_bytes_max = (call.limits().reply_bytes_max / 2).max(SORT_BYTES_MIN);
     let writer = || Writer::new(head.clone(), call.version(), sort_bytes_max);
