@@ -1,6 +1,6 @@
 //! The formats are frozen: this version reads what earlier versions wrote, and still prints their JSON fields.
 //!
-//! The script `cli/ios/tests/frozen/record` writes a directory of sample files once for each feature level.
+//! The script `cli/ios/tests/frozen/record` writes a directory of sample files once for each release.
 //! `UPDATE_EXPECT` does not touch these files. If a test here fails, a change has broken a guarantee of
 //! `docs/internals/formats.md`.
 
@@ -9,7 +9,7 @@ use crate::fixture::{
     http::exchange_bytes,
 };
 use iosdb_core::{
-    Caller, FIRST_FEATURE_LEVEL, Index, NEWEST_FEATURE_LEVEL, Revision, Time, UnixTime,
+    Caller, Index, Revision, Time, UnixTime,
     service::{Access, ApplyContext, Service, Timed, Watchable},
     wire,
 };
@@ -22,16 +22,10 @@ use std::{
     process::Command,
 };
 
-/// The highest level that has been released. The formats of the next one may still change.
-const RELEASED_FEATURE_LEVEL: u32 = 2;
-const _: () = assert!(NEWEST_FEATURE_LEVEL <= RELEASED_FEATURE_LEVEL + 1, "record the level that was released");
-
-fn feature_level_directories() -> impl Iterator<Item = PathBuf> {
-    (FIRST_FEATURE_LEVEL..=RELEASED_FEATURE_LEVEL).map(|level| {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
-        assert!(dir.exists(), "level {level} is not recorded; run: cli/ios/tests/frozen/record target/debug/ios");
-        dir
-    })
+/// The recorded directories. Version 1.0.0-rc.3 has written `level-1`, and the first binary of level 2 `level-2`.
+fn recorded_directories() -> impl Iterator<Item = PathBuf> {
+    let frozen = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen");
+    ["level-1", "level-2", "1.0.0-rc.4"].map(|name| frozen.join(name)).into_iter()
 }
 
 /// An `ios` command that runs as the user `root`. Its arguments are `line`, split at spaces.
@@ -130,7 +124,7 @@ fn assert_has_the_users(cluster: &Cluster) {
 
 #[test]
 fn data_directories_open_and_json_keeps_its_fields() {
-    for dir in feature_level_directories() {
+    for dir in recorded_directories() {
         let mut cluster = unformatted_cluster(1);
         unpack(&dir.join("data"), &cluster.data(0));
         std::os::unix::fs::symlink(dir.join("archive"), cluster.root.path().join("archive")).unwrap();
@@ -145,7 +139,7 @@ fn data_directories_open_and_json_keeps_its_fields() {
 
 #[test]
 fn backups_and_archives_are_restored() {
-    for dir in feature_level_directories() {
+    for dir in recorded_directories() {
         let encrypted = cfg!(feature = "backup-extras").then_some("backup.age --identity age-identity");
         for source in ["backup", "archive"].into_iter().chain(encrypted) {
             let mut cluster = unformatted_cluster(1);
@@ -198,7 +192,7 @@ fn client_or_peer_with_another_wire_version_receives_the_version_of_the_member()
 
 #[test]
 fn exports_are_imported() {
-    for dir in feature_level_directories() {
+    for dir in recorded_directories() {
         let cluster = Cluster::start(1, "");
         cluster.leader();
         cluster.ios(&["import", dir.join("export.jsonl").to_str().unwrap()]);
@@ -208,7 +202,7 @@ fn exports_are_imported() {
 
 #[test]
 fn configuration_files_keep_their_meaning() {
-    for dir in feature_level_directories() {
+    for dir in recorded_directories() {
         let file = dir.join("ios.toml");
         let mut show = Command::new(IOS);
         clean_environment(&mut show);

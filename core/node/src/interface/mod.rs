@@ -7,10 +7,12 @@
 
 mod disk;
 mod fault;
+mod last_round;
 mod node_event;
 
 pub use disk::{DiskAction, DiskError, DiskResult, FileId, ReadDisk};
 pub use fault::Fault;
+pub use last_round::LastRound;
 pub use node_event::{Ignored, Learned, NodeEvent, StepDown, Timer};
 
 use crate::{

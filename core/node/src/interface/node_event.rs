@@ -27,7 +27,7 @@ pub enum NodeEvent {
         loss: bool,
     },
     /// Recovery has restored or dropped records of the last group commit before a crash.
-    LastRoundDamaged(crate::journal::LastRound),
+    LastRoundDamaged(super::LastRound),
     /// The node has entered `epoch`, and votes in it from now on.
     Entered {
         epoch: Epoch,

@@ -118,7 +118,7 @@ mod space;
 mod tests;
 mod writer;
 
-pub use crate::message::SnapshotMeta;
+pub use crate::{interface::LastRound, message::SnapshotMeta};
 pub use bootstrap::RestoreFormatter;
 pub use error::JournalError;
 pub use facts::{Extent, Fact, batches, contents, durable_extents, extents, facts, has_parity};
@@ -126,7 +126,6 @@ pub use identity::{corrupted_slots, identity_of, is_unfinished};
 pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Seal};
 pub use record::{Record, StateHash};
-pub use recovery::LastRound;
 pub(crate) use scrub::SCRUB_BYTES;
 pub use seal::{UnsealedDisk, seal};
 pub use segment::segment_bytes_min;

@@ -9,12 +9,12 @@ use super::{
     manifest::{self, LostTail, SegmentEntry},
     parity::{Trailer, trailer_bytes},
     record::{ALIGN, HEADER_BYTES, Header, RECORD_MAGIC, Record, RecordKind, SLOT_BYTES, SLOT_MAGIC, footprint},
-    recovery::{LastRound, Tail},
+    recovery::Tail,
     segment::{SegmentHeader, data_offset, segment_size_for, slot_offset},
 };
 use crate::{
     ids::{Digest, Index, OpId, View},
-    interface::{DiskAction, FileId, NodeEvent, Output},
+    interface::{DiskAction, FileId, LastRound, NodeEvent, Output},
     journal::Seal,
     service::hash_words,
     time::Time,
