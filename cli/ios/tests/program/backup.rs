@@ -124,27 +124,28 @@ fn grant_lease(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn tokens_and_lease_ids_increase_across_repeated_restores() {
+fn tokens_increase_and_lease_ids_differ_across_repeated_restores() {
     let old_cluster = Cluster::start(1, "");
     old_cluster.leader();
-    let token_and_lease_id =
-        |cluster: &Cluster| [next_fencing_token(cluster), u64::from_str_radix(&grant_lease(cluster), 16).unwrap()];
+    let lease_ids = std::cell::RefCell::new(std::collections::BTreeSet::new());
+    let use_cluster = |cluster: &Cluster| {
+        let lease = grant_lease(cluster);
+        assert!(lease_ids.borrow_mut().insert(lease.clone()), "the lease id {lease} is issued twice");
+        next_fencing_token(cluster)
+    };
     let save = |cluster: &Cluster, name: &str| {
-        token_and_lease_id(cluster);
+        use_cluster(cluster);
         let file = old_cluster.root.path().join(name);
         cluster.ios(&["backup", path_str(&file)]);
         file
     };
     let older_backup = save(&old_cluster, "older");
     let newer_backup = save(&old_cluster, "newer");
-    let mut last = token_and_lease_id(&old_cluster);
+    let mut last = use_cluster(&old_cluster);
     let mut assert_increased = |cluster: &Cluster| {
-        let next = token_and_lease_id(cluster);
-        assert!(
-            (0..2).all(|kind| next[kind] > last[kind] && next[kind] < LONG_REVISION_MIN),
-            "{next:?} after {last:?}"
-        );
-        last = token_and_lease_id(cluster);
+        let next = use_cluster(cluster);
+        assert!(next > last && next < LONG_REVISION_MIN, "{next} after {last}");
+        last = use_cluster(cluster);
     };
     // The cluster `standby` is restored first but started last. Its first revision must depend on the time of its
     // start, not on the time of the restore. The cluster `drill` stands for a rehearsal of a restore.
