@@ -126,7 +126,11 @@ fn run_disk_operations(journal: &mut Journal, directory: &mut Directory) {
             return assert!(!journal.wants_flush(), "the journal requests a flush that does nothing");
         }
         for output in std::mem::take(&mut out) {
-            let Output::Disk { op, action } = output else { panic!("a journal asks for {output:?}") };
+            let (op, action) = match output {
+                Output::Disk { op, action } => (op, action),
+                Output::Event(iosdb_core::NodeEvent::LastRoundDamaged(_)) => continue,
+                _ => panic!("a journal asks for {output:?}"),
+            };
             let result = directory.perform(&action);
             assert!(result == DiskResult::Done, "{action:?} refers to a missing file");
             assert_eq!(
@@ -245,9 +249,9 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     });
     let mut corrupted = second.clone();
     for (_, bytes) in corrupted.contents() {
-        // Corrupts the last payload of each segment. The record's id slot (the second copy of its header) stays intact.
-        if let Some(last) = bytes.windows(4).rposition(|window| window == b"pppp") {
-            bytes[last] ^= 1;
+        // Corrupts the payload at index 9. The record's id slot (the second copy of its header) stays intact.
+        if let Some(offset) = bytes.windows(9).position(|window| window == b"ppppppppp") {
+            bytes[offset] ^= 1;
         }
     }
     let mut unreadable = second.clone();
