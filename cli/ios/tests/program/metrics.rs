@@ -103,8 +103,10 @@ fn metrics_are_well_formed_and_change_with_load() {
     assert_eq!(after["ios_role"].1["role=\"leader\""], 1.0);
     assert_eq!(after["ios_role"].1["role=\"follower\""], 0.0);
     assert_eq!(after["ios_http_responses_total"].1["code=\"200\""], 6.0);
-    for (kind, count) in [("write", 6.0), ("read", 1.0)] {
-        assert_eq!(increase("ios_request_duration_seconds", &format!("_countkind=\"{kind}\"")), count, "{kind}");
+    // The gateway reads the cluster's revision once after the start, which may happen after the first scrape.
+    for (kind, expected) in [("write", 6.0..=6.0), ("read", 1.0..=2.0)] {
+        let count = increase("ios_request_duration_seconds", &format!("_countkind=\"{kind}\""));
+        assert!(expected.contains(&count), "{count} requests of the kind {kind}");
         assert_eq!(
             increase("ios_request_duration_seconds", &format!("_bucketkind=\"{kind}\",le=\"+Inf\"")),
             count,
