@@ -126,7 +126,7 @@ fn keys_are_deleted_with_their_lease_and_stay_while_it_is_kept_alive() {
     assert_output_and_exit(
         &cluster,
         &["lease", "refresh", &lease, "-o", "table"],
-        &format!("LEASE  TTL\n{lease:<5}  60s\n"),
+        &format!("LEASE             TTL\n{lease}  60s\n"),
         0,
     );
     assert_output_and_exit(&cluster, &["lease", "revoke", &lease], "OK\n", 0);
