@@ -116,7 +116,7 @@ impl Import {
 
     /// Watches etcd after `copied_revision`, and writes each change to Ios as it arrives.
     pub(super) fn follow(&mut self, copied_revision: i64, is_interrupted: &AtomicBool) -> Result<(), CopyError> {
-        self.etcd.watch(copied_revision + 1)?;
+        self.etcd.watch(copied_revision.saturating_add(1))?;
         let mut events = Vec::new();
         while !is_interrupted.load(Ordering::Relaxed) {
             self.poll()?;
