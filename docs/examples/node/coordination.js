@@ -88,7 +88,7 @@ async function withLock(name, value, work) {
 
   async function refresh() {
     const ends = await retry(async (etcd) => {
-      const sent = readClocks(); // The time counts from the request, because the answer may be late.
+      const sent = readClocks(); // The time counts from the request, because the response may be late.
       await etcd.get(key); // The library renews an expired login for this call, but not for a stream.
       const refreshed = await ask(await etcd.leaseClient.leaseKeepAlive(), { ID });
       return sent.map((start) => start + 1000 * refreshed.TTL);
