@@ -1,6 +1,6 @@
 //! The half of `ios ui` that talks to the cluster: chooses a member, and forwards requests to it.
 
-use super::request::{Request, respond_with_text};
+use super::browser::{Reply, header};
 use crate::{
     connection::{endpoints, stream::Stream},
     exit::CommandError,
@@ -10,6 +10,7 @@ use crate::{
     },
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
+use http::{StatusCode, request::Parts};
 use iosdb_client::{
     MemberError, MemberErrors,
     driver::{DirectConnection, Race, connect, find_cluster},
@@ -112,25 +113,29 @@ impl Members {
         let socket = connect(address.as_str(), self.timeout)?;
         socket.set_read_timeout(Some(self.timeout.into()))?;
         socket.set_write_timeout(Some(self.timeout.into()))?;
-        Ok((Stream::new(socket, &address, &config.transpose().map_err(io::Error::other)?)?, address))
+        let member = Stream::new(socket, &address, &config.transpose().map_err(io::Error::other)?)?;
+        // After the TLS handshake, a read that times out only leads to a probe.
+        member.socket().set_read_timeout(Some(PROBE_INTERVAL.into()))?;
+        Ok((member, address))
     }
 
     /// Forwards a request, and streams the response to the browser. The request is sent at most once, because it may be
     /// a write. If the member fails after that, the browser gets an error or a truncated response.
-    pub fn forward(&self, request: &Request, body: &[u8], mut browser: &TcpStream) -> io::Result<()> {
+    pub fn forward(&self, request: &Parts, body: &[u8], mut browser: &TcpStream) -> Reply {
         let retry =
             |error: io::Error| if error.kind() == ErrorKind::NotConnected { Err(error) } else { self.connect(true) };
         let (mut member, address) = match self.connect(false).or_else(retry) {
             Ok(connected) => connected,
-            Err(error) => return respond_with_text(browser, 502, &error.to_string()),
+            Err(error) => return Reply::text(StatusCode::BAD_GATEWAY, &error.to_string()),
         };
-        let mut head = format!("{} {} HTTP/1.1\r\nhost: {address}\r\n{}", request.method, request.target, self.headers);
-        head.extend(FORWARDED_HEADERS.iter().filter_map(|name| Some(format!("{name}: {}\r\n", request.header(name)?))));
+        let mut head = format!("{} {} HTTP/1.1\r\nhost: {address}\r\n{}", request.method, request.uri, self.headers);
+        head.extend(
+            FORWARDED_HEADERS.iter().filter_map(|name| Some(format!("{name}: {}\r\n", header(request, name)?))),
+        );
         head += &format!("content-length: {}\r\n\r\n", body.len());
         // A member may reject a long body before it has read all of it, so its response is read even if this write
         // fails.
         _ = member.write_all(&[head.as_bytes(), body].concat()).and_then(|()| member.flush());
-        member.socket().set_read_timeout(Some(PROBE_INTERVAL.into()))?;
         let mut buffer = [0; 16 << 10];
         let mut probes = 0..PROBES_MAX;
         let mut has_begun = false;
@@ -139,12 +144,14 @@ impl Members {
             match member.read(&mut buffer) {
                 Ok(length @ 1..) => {
                     has_begun = true;
-                    browser.write_all(&buffer[..length])?;
+                    if browser.write_all(&buffer[..length]).is_err() {
+                        return Reply::Relayed;
+                    }
                 }
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) && is_alive() => {}
-                _ if has_begun => return Ok(()),
+                _ if has_begun => return Reply::Relayed,
                 // Always send a response, because a browser may repeat a request whose connection closes without one.
-                _ => return respond_with_text(browser, 502, &format!("{address} has stopped responding")),
+                _ => return Reply::text(StatusCode::BAD_GATEWAY, &format!("{address} has stopped responding")),
             }
         }
     }

@@ -4,25 +4,28 @@
 //! in the printed link. A code works once, because a link ends up in command lines and in the browser's history. The
 //! secret travels in a header: a cookie would also go to the other ports of this machine.
 
+mod browser;
 mod members;
-mod request;
 
 use crate::{
     exit::{CommandError, Exit},
     options::Global,
     process::{output, signals},
 };
+use browser::{Reply, header, is_cross_origin, read_body};
 use clap::Args;
+use http::{Method, Request, StatusCode, header::CONTENT_LENGTH, request::Parts};
+use hyper::body::Incoming;
 use iosdb_backup::temporary::TemporaryPath;
 use iosdb_core::Credentials;
 use iosdb_net::child::{self, Purpose};
 use members::Members;
-use request::{Request, respond, respond_with_text};
 use std::{
+    cell::Cell,
     collections::VecDeque,
     env,
     fs::File,
-    io::{self, BufReader, Write},
+    io::{self, Write},
     net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
     os::unix::{fs::OpenOptionsExt, process::CommandExt},
     process::Stdio,
@@ -136,45 +139,53 @@ impl Console {
     /// Handles one request. The connection counts towards [`UNAUTHENTICATED_CONNECTIONS_MAX`] until `unauthenticated`
     /// is dropped.
     fn serve(&self, socket: &TcpStream, unauthenticated: Arc<TcpStream>) -> io::Result<()> {
-        let mut reader = BufReader::new(socket);
-        let Some(request) = Request::read(&mut reader) else {
-            return respond_with_text(socket, 400, "the request is not valid");
-        };
-        let path = request.target.split('?').next().unwrap_or_default();
-        if request.is_cross_origin() {
-            respond_with_text(socket, 403, "only the console's own pages may use this port")
-        } else if request.method == "GET" && (matches!(path, "/" | "/ui") || path.starts_with("/ui/")) {
-            let mark_as_local =
-                |file: bytes::Bytes| String::from_utf8_lossy(&file).replace("<body>", "<body data-local>");
-            respond(socket, &iosdb_store_server::console_file(path).map(mark_as_local))
-        } else if request.method == "POST" && path == "/session" {
-            self.redeem_link_code(socket, &request)
-        } else if has_bearer_token(&request, &self.secret) {
-            drop(unauthenticated);
-            match request.read_body(&mut reader) {
-                Some(body) => self.members.forward(&request, &body, socket),
-                None => respond_with_text(socket, 413, "the body is too long, or does not match its Content-Length"),
+        let unauthenticated = Cell::new(Some(unauthenticated));
+        browser::serve(socket, async |request: Request<Incoming>| {
+            let (request, body) = request.into_parts();
+            let path = request.uri.path();
+            if is_cross_origin(&request) {
+                Reply::text(StatusCode::FORBIDDEN, "only the console's own pages may use this port")
+            } else if request.method == Method::GET && (matches!(path, "/" | "/ui") || path.starts_with("/ui/")) {
+                console_file(path)
+            } else if request.method == Method::POST && path == "/session" {
+                self.redeem_link_code(&request)
+            } else if has_bearer_token(&request, &self.secret) {
+                drop(unauthenticated.take());
+                match read_body(body).await {
+                    Ok(body) => self.members.forward(&request, &body, socket),
+                    Err(rejection) => rejection,
+                }
+            } else {
+                Reply::text(StatusCode::UNAUTHORIZED, "open the last link that `ios ui` has printed")
             }
-        } else {
-            respond_with_text(socket, 401, "open the last link that `ios ui` has printed")
-        }
+        })
     }
 
     /// Exchanges the code of the link for the secret.
-    fn redeem_link_code(&self, socket: &TcpStream, request: &Request) -> io::Result<()> {
+    fn redeem_link_code(&self, request: &Parts) -> Reply {
         let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
         if !has_bearer_token(request, &link.code) {
-            drop(link);
-            return respond_with_text(socket, 401, "this link is not valid, or was used before");
+            return Reply::text(StatusCode::UNAUTHORIZED, "this link is not valid, or was used before");
         }
-        *link = LoginLink::new(self.address)?;
+        *link = match LoginLink::new(self.address) {
+            Ok(next_link) => next_link,
+            Err(error) => {
+                return Reply::text(StatusCode::INTERNAL_SERVER_ERROR, &format!("cannot make a link: {error}"));
+            }
+        };
         output::print_notice(format_args!("A browser has used the link. For another tab:\n{}", link.url));
-        drop(link);
-        respond_with_text(socket, 200, &self.secret)
+        Reply::text(StatusCode::OK, &self.secret)
     }
 }
 
-fn has_bearer_token(request: &Request, secret: &str) -> bool {
-    let token = request.header("authorization").and_then(|header| header.strip_prefix("Bearer "));
-    token.is_some_and(|token| token.as_bytes().ct_eq(secret.as_bytes()).into())
+/// A file of the console, with the mark that tells its scripts that `ios ui` serves them.
+fn console_file(path: &str) -> Reply {
+    let mut response = iosdb_store_server::console_file(path);
+    response.headers_mut().remove(CONTENT_LENGTH);
+    Reply::Response(response.map(|file| String::from_utf8_lossy(&file).replace("<body>", "<body data-local>")))
+}
+
+fn has_bearer_token(request: &Parts, secret: &str) -> bool {
+    let authorization = header(request, "authorization").unwrap_or_default();
+    authorization.strip_prefix("Bearer ").is_some_and(|token| token.as_bytes().ct_eq(secret.as_bytes()).into())
 }

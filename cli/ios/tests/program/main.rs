@@ -78,6 +78,7 @@ mod takeover;
 mod threads;
 mod tls;
 mod two_clusters;
+mod ui;
 mod undo;
 mod watch;
 mod websocket;

@@ -6,8 +6,8 @@ use core::{
     ops::{Add, Sub},
     str::FromStr,
 };
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use time::{Date, UtcDateTime};
 
 /// Milliseconds since 1970. Its text is RFC 3339 in UTC: `2026-12-28T11:40:05.250Z`, or in whole seconds with `{:.0}`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -72,14 +72,11 @@ impl Sub<Nanos> for UnixTime {
 
 impl fmt::Display for UnixTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Ok(time) = UtcDateTime::from_unix_timestamp((self.0 / 1000).cast_signed()) else {
+        let Ok(time) = Timestamp::from_millisecond(self.0.try_into().unwrap_or(i64::MAX)) else {
             // RFC 3339 ends with the year 9999.
             return write!(f, "{} ms after 1970", self.0);
         };
-        let (year, month, day) = time.to_calendar_date();
-        let (hour, minute, second) = time.as_hms();
-        write!(f, "{year}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}", u8::from(month))?;
-        if f.precision() == Some(0) { f.write_str("Z") } else { write!(f, ".{:03}Z", self.0 % 1000) }
+        if f.precision() == Some(0) { write!(f, "{time:.0}") } else { write!(f, "{time:.3}") }
     }
 }
 
@@ -94,43 +91,9 @@ impl FromStr for UnixTime {
     type Err = ParseTimeError;
 
     fn from_str(text: &str) -> Result<Self, ParseTimeError> {
-        parse(text).map(UnixTime).ok_or(ParseTimeError)
+        let time: Timestamp = text.parse().map_err(|_| ParseTimeError)?;
+        time.as_millisecond().try_into().map(UnixTime).map_err(|_| ParseTimeError)
     }
-}
-
-fn parse(text: &str) -> Option<u64> {
-    let (date, rest) = text.split_once(['T', 't', ' '])?;
-    let (clock, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
-    let local = parse_date(date)? + parse_clock(clock)?;
-    match zone.split_at(1) {
-        ("+", offset) => local.checked_sub(parse_clock(offset)?),
-        ("-", offset) => Some(local + parse_clock(offset)?),
-        (_, rest) => rest.is_empty().then_some(local),
-    }
-}
-
-/// The milliseconds from 1970 to `YYYY-MM-DD`.
-fn parse_date(date: &str) -> Option<u64> {
-    let (year, rest) = date.split_once('-')?;
-    let (month, day) = rest.split_once('-')?;
-    let year = parse_below(year, 10_000)?;
-    let month = parse_below(month, 13)?;
-    let day = parse_below(day, 32)?;
-    let date = Date::from_calendar_date(year as i32, (month as u8).try_into().ok()?, day as u8).ok()?;
-    u64::try_from(date.midnight().as_utc().unix_timestamp() * 1000).ok()
-}
-
-/// Converts `HH:MM`, `HH:MM:SS` or `HH:MM:SS.FRACTION` to milliseconds.
-fn parse_clock(clock: &str) -> Option<u64> {
-    let (hour, rest) = clock.split_once(':')?;
-    let (minute, rest) = rest.split_once(':').unwrap_or((rest, "0"));
-    let (second, fraction) = rest.split_once(['.', ',']).unwrap_or((rest, "0"));
-    let millis = parse_below(fraction, 1_000_000_000)? * 1000 / 10_u64.checked_pow(fraction.len() as u32)?;
-    Some(((parse_below(hour, 24)? * 60 + parse_below(minute, 60)?) * 60 + parse_below(second, 60)?) * 1000 + millis)
-}
-
-fn parse_below(digits: &str, limit: u64) -> Option<u64> {
-    digits.parse().ok().filter(|number| *number < limit && !digits.starts_with('+'))
 }
 
 #[cfg(test)]
