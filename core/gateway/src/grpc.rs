@@ -14,6 +14,7 @@ use miniz_oxide::inflate::{
         inflate_flags::{TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY, TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF},
     },
 };
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 /// The size in bytes of the prefix before each message: a compression flag, and the length.
 pub(crate) const PREFIX_LENGTH: usize = 5;
@@ -163,30 +164,16 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
 
 /// Percent-encodes `%` and every byte that is not printable ASCII, as gRPC does in the text of an error.
 pub(crate) fn percent_encoded(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b'%' | ..b' ' | 0x7f.. => encoded.push_str(&format!("%{byte:02X}")),
-            _ => encoded.push(char::from(byte)),
-        }
-    }
-    encoded
+    const ENCODED: AsciiSet = CONTROLS.add(b'%');
+    utf8_percent_encode(text, &ENCODED).to_string()
 }
 
 /// Decodes percent-encoded text, from gRPC or from a URL. Returns `None` if the encoding is invalid.
 pub fn percent_decoded(text: &str) -> Option<Vec<u8>> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        decoded.push(match byte {
-            b'%' => {
-                let mut digit = || char::from(bytes.next()?).to_digit(16);
-                (digit()? << 4 | digit()?) as u8
-            }
-            other => other,
-        });
-    }
-    Some(decoded)
+    // The library keeps an invalid escape as it is. A client that forgets to encode `%` would then get the right key
+    // for `50%off`, but a wrong one for `50%ad`, so it is better to reject the mistake where it can be detected.
+    let begins_with_byte = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    text.split('%').skip(1).all(begins_with_byte).then(|| percent_decode_str(text).collect())
 }
 
 #[cfg(test)]
@@ -207,8 +194,8 @@ mod tests {
     #[test]
     fn percent_decoding_round_trips_and_rejects_invalid_input() {
         assert_eq!(percent_decoded("a%2Fb%c3%a9+%ff%00").as_deref(), Some(&b"a/b\xc3\xa9+\xff\0"[..]));
-        assert_eq!(percent_encoded("100 % é\n"), "100 %25 %C3%A9%0A");
-        for bad in ["%", "%2", "%g0"] {
+        assert_eq!(percent_encoded("100 % é\n~\x7f"), "100 %25 %C3%A9%0A~%7F");
+        for bad in ["%", "%2", "%g0", "%%20", "%2é"] {
             assert_eq!(percent_decoded(bad), None, "{bad}");
         }
     }

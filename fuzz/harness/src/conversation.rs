@@ -291,7 +291,7 @@ mod tests {
                 decoded += usize::from(decode_frame::<PeerMessage>(&Bytes::from(repaired)).is_ok());
                 let wait = vec![0xe0; 4];
                 let input = [&[role, step], changed.as_slice(), &wait, &[step], &frame, &wait].concat();
-                let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
+                let hex = hex::encode(&input);
                 let result = std::panic::catch_unwind(|| conversation(&input));
                 assert!(result.is_ok(), "{value} at {offset} of {frame:02x?}: {hex}");
             }

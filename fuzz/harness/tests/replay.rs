@@ -50,7 +50,7 @@ fn replay_with_mutations(target: Target, mutation_count: u32) {
 
 fn run(target: Target, name: &str, bytes: &[u8]) {
     if panic::catch_unwind(|| (target.check)(bytes)).is_err() {
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(bytes);
         panic!("{} failed on {name}; to save the input: echo {hex} | xxd -r -p > corpus/{0}/NAME", target.name);
     }
 }

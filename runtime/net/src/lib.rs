@@ -47,10 +47,7 @@ pub use stream::{PROGRESS_INTERVAL, Stream, StreamError};
 pub use timer::Timer;
 pub use tls_error::TlsError;
 
-use std::{
-    fs::File,
-    io::{self, Read},
-};
+use std::io;
 
 /// The name of the native protocol in a TLS handshake.
 pub const NATIVE_ALPN: &[u8] = b"ios";
@@ -58,6 +55,6 @@ pub const NATIVE_ALPN: &[u8] = b"ios";
 /// 128 random bits from the operating system.
 pub fn random() -> io::Result<u128> {
     let mut bytes = [0; 16];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    getrandom::fill(&mut bytes)?;
     Ok(u128::from_le_bytes(bytes))
 }

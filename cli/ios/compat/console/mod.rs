@@ -10,6 +10,7 @@ use crate::fixture::{
     undo::write_keys,
 };
 use chromium::{Browser, Key};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::{
@@ -216,7 +217,7 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     let address = cluster.client_address(cluster.leader());
     let script = format!("<script>hacked=1</script>{MARKUP}");
     let user_agent = format!("User-Agent: {MARKUP}\r\n");
-    let key: String = MARKUP.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    let key = utf8_percent_encode(MARKUP, NON_ALPHANUMERIC).to_string();
     let put = |key: &str, value: &[u8]| {
         assert_eq!(send_request(address, &format!("PUT /keys/{key}"), &user_agent, value).status, 200)
     };

@@ -166,12 +166,7 @@ impl ExportEntry {
 fn decode_bytes(name: &str, text: Option<String>, hex: Option<String>) -> Result<Vec<u8>, String> {
     match (text, hex) {
         (Some(text), None) => Ok(text.into_bytes()),
-        (None, Some(hex)) => {
-            let digits: Option<Vec<u32>> = hex.chars().map(|digit| digit.to_digit(16)).collect();
-            let digits = digits.filter(|digits| digits.len().is_multiple_of(2));
-            let digits = digits.ok_or_else(|| format!("{name}_hex is not hexadecimal"))?;
-            Ok(digits.chunks(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect())
-        }
+        (None, Some(digits)) => hex::decode(digits).map_err(|_| format!("{name}_hex is not hexadecimal")),
         _ => Err(format!("exactly one of {name} and {name}_hex is required")),
     }
 }

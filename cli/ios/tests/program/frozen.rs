@@ -220,7 +220,6 @@ fn configuration_files_keep_their_meaning() {
 /// upgrade.
 #[test]
 fn requests_of_the_store_keep_their_replies_and_fingerprints() {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let mut store = Store::default();
     let caller = Caller::ANONYMOUS;
     let steps = include_str!("../frozen/requests.txt").split("\n\n").skip(1);
@@ -229,8 +228,7 @@ fn requests_of_the_store_keep_their_replies_and_fingerprints() {
             panic!("{step}")
         };
         let (kind, request) = request.split_once(' ').unwrap();
-        let byte = |offset| u8::from_str_radix(&request[offset..offset + 2], 16).unwrap();
-        let request: Vec<u8> = (0..request.len()).step_by(2).map(byte).collect();
+        let request = hex::decode(request).unwrap();
         let mut reply = Vec::new();
         let context =
             ApplyContext { index: Index(index), position: 0, log_time: Time(index), caller: caller.borrowed() };
@@ -244,7 +242,11 @@ fn requests_of_the_store_keep_their_replies_and_fingerprints() {
             "watch" => _ = store.events(&request, Revision(2).into(), usize::MAX, &mut reply),
             _ => panic!("{step}"),
         }
-        assert_eq!(format!("reply {}\nfingerprint {:016x}", hex(&reply), store.fingerprint()), recorded, "{name}");
+        assert_eq!(
+            format!("reply {}\nfingerprint {:016x}", hex::encode(&reply), store.fingerprint()),
+            recorded,
+            "{name}"
+        );
     }
 }
 

@@ -15,16 +15,15 @@ use core::fmt::Debug;
 /// skipped.
 fn check<M: Framed + Debug>(messages: &[M], expected: &str) {
     let mut text = String::new();
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     for message in messages {
         let bytes = Encoder::default().encode(message).unwrap().concat();
         if bytes.len() >= 290 {
             continue;
         }
         let name: String = debug_from_variant(message).chars().take_while(|c| c.is_alphanumeric()).collect();
-        text += &format!("{name} {}\n", hex(&bytes[..HEAD_LEN]));
+        text += &format!("{name} {}\n", hex::encode(&bytes[..HEAD_LEN]));
         for row in bytes[HEAD_LEN..].chunks(40) {
-            text += &format!("  {}\n", hex(row));
+            text += &format!("  {}\n", hex::encode(row));
         }
     }
     let is_unchanged = text.split_whitespace().eq(expected.split_whitespace());

@@ -255,7 +255,7 @@ fn base_and_page() -> (Store, Period, Vec<u8>) {
 
 #[test]
 fn the_format_of_a_page_is_stable() {
-    let hex: alloc::string::String = base_and_page().2.iter().map(|byte| alloc::format!("{byte:02x}")).collect();
+    let hex = hex::encode(base_and_page().2);
     let lines: Vec<_> = hex.as_bytes().chunks(80).map(|line| str::from_utf8(line).unwrap()).collect();
     expect_test::expect![[r#"
         00000000000000000600000000000000e8030000000000000a000000000000000000000000000000

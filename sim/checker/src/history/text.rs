@@ -139,9 +139,7 @@ impl Serialize for Data {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match std::str::from_utf8(&self.0) {
             Ok(text) => serializer.serialize_str(text),
-            Err(_) => {
-                DataText::Hex { hex: self.0.iter().map(|byte| format!("{byte:02x}")).collect() }.serialize(serializer)
-            }
+            Err(_) => DataText::Hex { hex: hex::encode(&self.0) }.serialize(serializer),
         }
     }
 }
@@ -150,17 +148,11 @@ impl<'de> Deserialize<'de> for Data {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Data, D::Error> {
         match DataText::deserialize(deserializer)? {
             DataText::Text(text) => Ok(Data(Bytes::from(text))),
-            DataText::Hex { hex } => decode_hex(&hex)
+            DataText::Hex { hex } => hex::decode(hex)
                 .map(|bytes| Data(Bytes::from(bytes)))
-                .ok_or_else(|| serde::de::Error::custom("hex must have an even number of hexadecimal digits")),
+                .map_err(|_| serde::de::Error::custom("hex must have an even number of hexadecimal digits")),
         }
     }
-}
-
-fn decode_hex(hex: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let pairs = hex.as_bytes().chunks(2);
-    pairs.map(|pair| Some((digit(pair[0])? << 4 | digit(*pair.get(1)?)?) as u8)).collect()
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@ use hyper::{
 };
 use iosdb_sim::internals::scenario::parse::TEXT_BYTES_MAX;
 use std::{
-    fs::File,
     future::poll_fn,
     io::{self, Read, Write},
     net::{Ipv4Addr, TcpListener, TcpStream},
@@ -42,7 +41,7 @@ pub struct Server<'p> {
 impl<'p> Server<'p> {
     pub fn bind(port: u16, page: String, post: PostHandler<'p>) -> io::Result<Self> {
         let mut secret = [0; 16];
-        File::open("/dev/urandom")?.read_exact(&mut secret)?;
+        getrandom::fill(&mut secret)?;
         let root = format!("/{:032x}/", u128::from_le_bytes(secret));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         Ok(Self { url: format!("http://{}{root}", listener.local_addr()?), listener, root, page, post })

@@ -91,9 +91,10 @@ fn quoted_token(text: &str) -> Result<(Token, &str), String> {
             '\\' => match chars.next().map(|(_, escape)| escape) {
                 Some('x') => {
                     let digits: String = chars.by_ref().take(2).map(|(_, digit)| digit).collect();
-                    let valid = digits.len() == 2 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-                    let byte = u8::from_str_radix(&digits, 16).ok().filter(|_| valid);
-                    bytes.push(byte.ok_or("\\x needs two hexadecimal digits, as in \\x0a")?);
+                    let mut byte = [0];
+                    hex::decode_to_slice(digits, &mut byte)
+                        .map_err(|_| "\\x needs two hexadecimal digits, as in \\x0a")?;
+                    bytes.extend(byte);
                 }
                 Some('n') => bytes.push(b'\n'),
                 Some(plain @ ('"' | '\\')) => bytes.push(plain as u8),

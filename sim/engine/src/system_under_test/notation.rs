@@ -83,8 +83,7 @@ fn cbor(value: &impl Serialize) -> Vec<u8> {
 fn to_tokens<T: Serialize + DeserializeOwned>(value: &T) -> RequestTokens {
     let bytes = cbor(value);
     let is_exact = |tokens: &RequestTokens| from_tokens::<T>(tokens).is_ok_and(|parsed| cbor(&parsed) == bytes);
-    let hex = || bytes.iter().fold(CBOR_PREFIX.to_owned(), |text, byte| text + &format!("{byte:02x}"));
-    json_tokens(value).filter(is_exact).unwrap_or_else(|| vec![hex().into()])
+    json_tokens(value).filter(is_exact).unwrap_or_else(|| vec![format!("{CBOR_PREFIX}{}", hex::encode(&bytes)).into()])
 }
 
 fn json_tokens(value: &impl Serialize) -> Option<RequestTokens> {
@@ -129,11 +128,10 @@ fn parse_tokens<T: Serialize + DeserializeOwned>(
     let tokens: Result<Vec<&str>, _> = tokens.iter().map(|token| str::from_utf8(token)).collect();
     let mut tokens = tokens.map_err(|error| error.to_string())?;
     if let [token] = tokens[..]
-        && let Some(hex) = token.strip_prefix(CBOR_PREFIX)
+        && let Some(digits) = token.strip_prefix(CBOR_PREFIX)
     {
-        let byte = |position| u8::from_str_radix(hex.get(position..position + 2)?, 16).ok();
-        let bytes: Option<Vec<u8>> = (0..hex.len()).step_by(2).map(byte).collect();
-        return decode(&bytes.ok_or("expected pairs of hexadecimal digits")?).map_err(|error| error.0);
+        let bytes = hex::decode(digits).map_err(|_| "expected pairs of hexadecimal digits")?;
+        return decode(&bytes).map_err(|error| error.0);
     }
     let mut fields = serde_json::Map::new();
     while let Some((name, value)) =

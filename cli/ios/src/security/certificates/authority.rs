@@ -443,7 +443,7 @@ fn base_params(name: &str, days: u32) -> CertificateParams {
 /// The parameters of a CA's certificate. The CA's name is derived from its key. So the key alone suffices to issue
 /// certificates, and if a file of trusted CAs holds both an old and a new CA, the two have different names.
 fn ca_params(ca: &str, key: &KeyPair) -> CertificateParams {
-    let suffix: String = key.public_key_raw().iter().rev().take(6).map(|byte| format!("{byte:02x}")).collect();
+    let suffix = hex::encode(Vec::from_iter(key.public_key_raw().iter().copied().rev().take(6)));
     let mut params = base_params(&format!("Ios {ca} {suffix}"), DAYS_MAX);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
