@@ -119,10 +119,10 @@ impl StartInfo {
             return quoted(&program());
         }
         // The binary may be installed there only as `etcd`. The start command is `env -C DIRECTORY VARIABLES BINARY`.
-        let mut arguments = self.startup_options.start.split_whitespace().skip(3);
+        let mut arguments = shlex::Shlex::new(&self.startup_options.start).skip(3);
         let binary = arguments.find(|argument| !argument.contains('=')).filter(|_| self.has_etcd_flags());
-        let is_etcd = |binary: &&str| *binary == "etcd" || binary.starts_with('/') && binary.ends_with("/etcd");
-        binary.filter(is_etcd).map_or_else(|| "ios".to_owned(), quoted)
+        let is_etcd = |binary: &String| binary == "etcd" || binary.starts_with('/') && binary.ends_with("/etcd");
+        binary.filter(is_etcd).map_or_else(|| "ios".to_owned(), |binary| quoted(&binary))
     }
 
     /// Whether the disk of this stopped member is sealed, and can be read from here.

@@ -80,17 +80,18 @@ impl ServeCommand<'_> {
 /// changed address to the cluster by itself.
 pub fn describe_etcd(data: &Path, variables: &[(String, String)]) -> Option<StartupOptions> {
     let settings = iosdb_config::persistent_variables();
-    let variables = variables.iter().chain(&settings).map(|(name, value)| quoted(&format!("{name}={value}")));
-    let arguments = variables.chain(env::args_os().map(|argument| quoted(&argument.to_string_lossy())));
+    let variables = variables.iter().chain(&settings).map(|(name, value)| format!("{name}={value}"));
+    let arguments = variables.chain(env::args_os().map(|argument| argument.to_string_lossy().into_owned()));
     // The command is offered as a safe way to start the member again, so it must not trigger a takeover.
-    let arguments: Vec<_> = arguments.filter(|argument| !forces_new_cluster(argument)).collect();
+    let safe_arguments = arguments.filter(|argument| !forces_new_cluster(argument));
+    let arguments: Vec<_> = safe_arguments.map(|argument| quoted(&argument)).collect();
     let command = format!("env -C {} {}", quoted(env::current_dir().ok()?.to_str()?), arguments.join(" "));
     describe(command, StartupOptions::ETCD_FLAGS.to_owned(), data, String::new())
 }
 
-/// Whether an argument or a variable, which may be quoted for the shell, sets etcd's flag `--force-new-cluster`.
+/// Whether an argument or a variable sets etcd's flag `--force-new-cluster`.
 fn forces_new_cluster(argument: &str) -> bool {
-    let name = argument.trim_start_matches('\'').split('=').next().unwrap_or_default();
+    let name = argument.split('=').next().unwrap_or_default();
     matches!(name, "-force-new-cluster" | "--force-new-cluster" | "ETCD_FORCE_NEW_CLUSTER" | "IOS_FORCE_NEW_CLUSTER")
 }
 
@@ -177,14 +178,14 @@ mod tests {
         let command = serve.text().unwrap();
         let here = env::current_dir().unwrap();
         let config = quoted(here.join("ios.toml").to_str().unwrap());
-        let expected = format!(r" serve --id 3 --config {config} --data '/data/it'\''s n0' --log debug");
+        let expected = format!(r#" serve --id 3 --config {config} --data "/data/it's n0" --log debug"#);
         assert!(command.ends_with(&expected), "{command}");
         assert_eq!(ServeCommand { data: Path::new("two\nlines"), ..serve }.text(), None);
     }
 
     #[test]
     fn only_the_flag_itself_counts_as_forcing_a_new_cluster() {
-        for argument in ["--force-new-cluster", "-force-new-cluster=true", "'ETCD_FORCE_NEW_CLUSTER=true'"] {
+        for argument in ["--force-new-cluster", "-force-new-cluster=true", "ETCD_FORCE_NEW_CLUSTER=true"] {
             assert!(forces_new_cluster(argument), "{argument}");
         }
         for argument in ["--data-dir=after-force-new-cluster", "force-new-cluster"] {

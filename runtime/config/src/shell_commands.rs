@@ -23,11 +23,8 @@ pub fn find_listener_command(port: u16) -> String {
 
 /// Quotes an argument for a shell, if it needs quotes.
 pub fn quoted(argument: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "%+,-./:=@_".contains(letter);
-    if !argument.is_empty() && argument.chars().all(is_plain) {
-        return argument.to_owned();
-    }
-    format!("'{}'", argument.replace('\'', r"'\''"))
+    let quoter = shlex::Quoter::new().allow_nul(true);
+    quoter.quote(argument).expect("only a NUL byte can be rejected").into_owned()
 }
 
 /// The absolute form of `path` as a string; `None` if that form cannot be determined or is not UTF-8.
@@ -117,6 +114,23 @@ pub fn own_command() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shell_reads_a_quoted_argument_unchanged() {
+        for argument in ["", "a b", "it's", "\"$HOME\" `id` !1", "a\\", "~", "{a,b}", "*", "two\nlines", "日本"] {
+            let script = format!("printf '[%s]' {}", quoted(argument));
+            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("[{argument}]"), "{script}");
+        }
+    }
+
+    #[test]
+    fn quoting_is_also_right_for_zsh_and_fish() {
+        // zsh replaces `=ls` by the path of that program. fish treats a backslash in single quotes as an escape.
+        assert_eq!(quoted("=ls"), "'=ls'");
+        assert_eq!(quoted(r"a\"), r#""a\\""#);
+        assert_eq!(quoted("/var/lib/ios-1.0"), "/var/lib/ios-1.0");
+    }
 
     #[test]
     fn only_commands_get_the_name_of_the_binary() {

@@ -129,8 +129,8 @@ impl FailureSaver {
 
 /// Quotes a path for a shell, if that is necessary.
 pub fn quote(path: &str) -> String {
-    let is_plain = path.chars().all(|char| char.is_alphanumeric() || "/._-+=:,@".contains(char));
-    if is_plain { path.to_string() } else { format!("'{}'", path.replace('\'', r"'\''")) }
+    let quoter = shlex::Quoter::new().allow_nul(true);
+    quoter.quote(path).expect("only a NUL byte can be rejected").into_owned()
 }
 
 /// Shrinks a failure, and returns whether the result was saved.

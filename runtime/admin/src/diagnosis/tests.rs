@@ -217,6 +217,7 @@ fn no_hint_for_a_member_with_the_flags_of_etcd_names_a_setting_of_the_file() {
 fn commands_for_another_machine_use_the_name_under_which_its_member_was_started() {
     for (start, expected) in [
         ("env -C /d ETCD_NAME=a /usr/bin/etcd --data-dir d", "/usr/bin/etcd"),
+        ("env -C '/my data' 'ETCD_NAME=a b' '/my bin/etcd' '--data-dir=d'", "'/my bin/etcd'"),
         ("env -C /d ios etcd --data-dir /var/lib/etcd", "ios"),
     ] {
         let config = StartupOptions::ETCD_FLAGS.into();

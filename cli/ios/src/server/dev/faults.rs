@@ -176,9 +176,9 @@ impl Faults {
         } else {
             counts.join(", ")
         };
-        let mut arguments =
-            Vec::from_iter(std::env::args_os().skip(1).map(|argument| quoted(&argument.to_string_lossy())));
-        if let Some(position) = arguments.iter().position(|argument| argument.starts_with("--faults"))
+        let given = Vec::from_iter(std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned()));
+        let mut arguments = Vec::from_iter(given.iter().map(|argument| quoted(argument)));
+        if let Some(position) = given.iter().position(|argument| argument.starts_with("--faults"))
             && !self.has_own_seed
         {
             arguments.insert(position + 1, format!("--seed {}", self.call_fault_plan.seed));
