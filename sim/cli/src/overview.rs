@@ -1,6 +1,7 @@
 //! Summarises one run in about a dozen lines: its faults, operations and checks, and the commands that show more.
 
 use iosdb_sim::{Counter, Oracle, Outcome, Scenario, internals::CounterKind};
+use unicode_width::UnicodeWidthStr;
 
 /// The verdict on a run that has neither passed nor failed.
 pub const UNDECIDED: &str = "UNDECIDED: the checker could not decide whether the history is linearizable";
@@ -83,8 +84,9 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
         (format!("sim diagram {arguments}"), "draws the run as a web page"),
         last_hint,
     ];
-    let width = next.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
-    text + &section("next", &next.map(|(command, effect)| format!("{command:<width$}  # {effect}")))
+    let width = next.iter().map(|(command, _)| command.width()).max().unwrap_or(0);
+    let lines = next.map(|(command, effect)| format!("{command}{}  # {effect}", " ".repeat(width - command.width())));
+    text + &section("next", &lines)
 }
 
 pub fn describe_run_verdict(outcome: &Outcome) -> String {

@@ -20,10 +20,10 @@ use std::{
     io::{self, ErrorKind, IsTerminal, Write},
     sync::OnceLock,
 };
+use unicode_width::UnicodeWidthStr;
 
-/// A cell with more characters than this does not widen its column. Otherwise one long key would add its length to
-/// every row.
-const PADDED_CHARS_MAX: usize = 256;
+/// A cell that is wider than this does not widen its column. Otherwise one long key would add its length to every row.
+const PADDED_WIDTH_MAX: usize = 256;
 
 static STDOUT_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
 
@@ -86,8 +86,21 @@ pub fn terminal_size() -> Option<(usize, usize)> {
 /// terminal scroll.
 pub fn redraw(text: &str) -> Result<(), CommandError> {
     let width = terminal_size().map_or(usize::MAX, |(_, columns)| columns - 1);
-    let cut = |line: &str| String::from_iter(escaped(line.as_bytes(), &[]).chars().take(width)) + "\x1b[K\n";
+    let cut = |line: &str| format!("{}\x1b[K\n", cut_to_width(&escaped(line.as_bytes(), &[]), width));
     write_stdout(format!("\x1b[H{}\x1b[J", String::from_iter(text.lines().map(cut))).as_bytes())
+}
+
+/// The longest prefix of `text` that fits into `width` columns of a terminal.
+fn cut_to_width(text: &str, width: usize) -> &str {
+    // Prefixes are measured as a whole, because the width of a character can depend on its neighbors.
+    let prefixes: Vec<&str> = text.char_indices().map(|(offset, _)| &text[..offset]).chain([text]).collect();
+    prefixes[prefixes.partition_point(|prefix| prefix.width() <= width) - 1]
+}
+
+/// Appends spaces until `text` fills `width` columns of a terminal. The padding of `format!` counts characters instead,
+/// although a character may take two columns, or none.
+pub fn pad_to_width(text: &str, width: usize) -> String {
+    text.to_owned() + &" ".repeat(width.saturating_sub(text.width()))
 }
 
 fn write_stdout(bytes: &[u8]) -> Result<(), CommandError> {
@@ -151,13 +164,13 @@ pub fn align_columns(widths: &mut [usize], rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<_>> =
         rows.iter().map(|row| row.iter().map(|text| format_cell(text.as_bytes())).collect()).collect();
     for (column, cell) in rows.iter().flat_map(|row| (0..).zip(row)) {
-        if let width @ ..=PADDED_CHARS_MAX = cell.chars().count() {
+        if let width @ ..=PADDED_WIDTH_MAX = cell.width() {
             widths[column] = widths[column].max(width);
         }
     }
     let mut lines = String::new();
     for row in rows {
-        let padded: Vec<String> = row.iter().zip(&*widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        let padded: Vec<String> = row.iter().zip(&*widths).map(|(cell, width)| pad_to_width(cell, *width)).collect();
         lines.push_str(padded.join("  ").trim_end());
         lines.push('\n');
     }
@@ -176,6 +189,21 @@ mod tests {
         let shown = escaped(value.to_string().as_bytes(), &[]);
         assert_eq!(shown, r#""\u001b\u007f\u009b\u202e""#);
         assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), value);
+    }
+
+    #[test]
+    fn columns_are_aligned_after_wide_and_combining_characters() {
+        let rows = ["日本語", "e\u{301}", "abc"].map(|key| vec![key.to_owned(), "1".to_owned()]);
+        assert_eq!(format_table(&["KEY", "N"], &rows), "KEY     N\n日本語  1\ne\u{301}       1\nabc     1\n");
+    }
+
+    #[test]
+    fn a_line_is_cut_at_the_edge_of_the_terminal() {
+        assert_eq!(
+            [0, 1, 2, 3, 4, 5, 6].map(|width| cut_to_width("a日本", width)),
+            ["", "a", "a", "a日", "a日", "a日本", "a日本"]
+        );
+        assert_eq!(cut_to_width("e\u{301}e\u{301}", 1), "e\u{301}");
     }
 
     #[test]

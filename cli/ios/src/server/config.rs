@@ -3,7 +3,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{print_bytes, print_line, print_notice},
+    process::output::{pad_to_width, print_bytes, print_line, print_notice},
 };
 use clap::{Args, Subcommand, ValueEnum};
 use iosdb_config::{CLIENT_PORT, ClusterFile, ConfigError, Origin, PEER_PORT, ResolvedSetting, prototype};
@@ -169,10 +169,11 @@ fn to_text(file_name: &str, settings: &[ResolvedSetting], with_origins: bool) ->
         }
         let setting = format!("{} = {}", resolved.key, resolved.value);
         let origin = origin_text(file_name, &resolved.origin);
+        let padded = pad_to_width(&setting, 40);
         text += &match (resolved.is_advanced, with_origins) {
-            (true, true) => format!("{setting:<40} # advanced; {origin}\n"),
-            (true, false) => format!("{setting:<40} # advanced\n"),
-            (false, true) => format!("{setting:<40} # {origin}\n"),
+            (true, true) => format!("{padded} # advanced; {origin}\n"),
+            (true, false) => format!("{padded} # advanced\n"),
+            (false, true) => format!("{padded} # {origin}\n"),
             (false, false) => format!("{setting}\n"),
         };
     }
