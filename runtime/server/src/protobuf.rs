@@ -1,109 +1,151 @@
 //! The messages of `usage.proto` that members exchange in cluster-wide queries, and keep in their event file.
 //!
-//! The gateway has the same messages as generated code. The server declares them with a small macro, so that a binary
-//! without the gateway does not have to compile the derive macro of `prost`. A test compares the two.
+//! The gateway has the same messages as generated code, but a server for another service does not depend on the
+//! gateway. A test compares the two.
 
-use bytes::{Buf, BufMut, Bytes};
-use prost::{
-    DecodeError, Message,
-    encoding::{self, DecodeContext, WireType},
-};
+use bytes::Bytes;
+use prost::Message;
 
-macro_rules! messages {
-    ($(
-        $(#[$attribute:meta])*
-        $name:ident { $($tag:literal $field:ident: $type:ty as $kind:ident $($many:ident)?),* }
-    )*) => {$(
-        $(#[$attribute])*
-        #[derive(Clone, Default, PartialEq, Debug)]
-        pub(crate) struct $name {
-            $(pub $field: $type),*
-        }
-
-        impl Message for $name {
-            fn encode_raw(&self, out: &mut impl BufMut) {
-                $(for value in messages!(@values self.$field, $type $(, $many)?) {
-                    encoding::$kind::encode($tag, value, out);
-                })*
-            }
-
-            fn encoded_len(&self) -> usize {
-                let mut length = 0;
-                $(for value in messages!(@values self.$field, $type $(, $many)?) {
-                    length += encoding::$kind::encoded_len($tag, value);
-                })*
-                length
-            }
-
-            fn merge_field(
-                &mut self,
-                tag: u32,
-                wire_type: WireType,
-                from: &mut impl Buf,
-                context: DecodeContext,
-            ) -> Result<(), DecodeError> {
-                match tag {
-                    $($tag => messages!(@merge $kind $($many)?, wire_type, self.$field, from, context),)*
-                    _ => encoding::skip_field(wire_type, tag, from, context),
-                }
-            }
-
-            fn clear(&mut self) {
-                *self = Self::default();
-            }
-        }
-    )*};
-    (@values $field:expr, $type:ty) => { Some(&$field).filter(|value| **value != <$type>::default()).into_iter() };
-    (@values $field:expr, $type:ty, $many:ident) => { $field.iter() };
-    (@merge $kind:ident, $wire:ident, $field:expr, $($rest:ident),*) => {
-        encoding::$kind::merge($wire, &mut $field, $($rest),*)
-    };
-    (@merge $kind:ident optional, $wire:ident, $field:expr, $($rest:ident),*) => {
-        encoding::$kind::merge($wire, $field.get_or_insert_default(), $($rest),*)
-    };
-    (@merge $kind:ident repeated, $wire:ident, $field:expr, $($rest:ident),*) => {
-        encoding::$kind::merge_repeated($wire, &mut $field, $($rest),*)
-    };
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MissingMember {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub reason: String,
 }
 
-messages! {
-    MissingMember { 1 name: String as string, 2 reason: String as string }
-    #[derive(Copy)]
-    Traffic {
-        1 requests: u64 as uint64, 2 writes: u64 as uint64, 3 errors: u64 as uint64, 4 received_bytes: u64 as uint64,
-        5 sent_bytes: u64 as uint64, 6 mean_latency_us: u64 as uint64, 7 max_latency_us: u64 as uint64
-    }
-    TopClient {
-        1 user: String as string, 2 address: String as string, 3 program: String as string,
-        4 traffic: Option<Traffic> as message optional, 5 members: Vec<String> as string repeated,
-        6 operation: String as string, 7 key: Bytes as bytes
-    }
-    TopPrefix { 1 prefix: Bytes as bytes, 2 traffic: Option<Traffic> as message optional }
-    TopResponse {
-        1 clients: Vec<TopClient> as message repeated, 2 prefixes: Vec<TopPrefix> as message repeated,
-        3 missing: Vec<MissingMember> as message repeated
-    }
-    ClientConnection {
-        1 member: String as string, 2 user: String as string, 3 address: String as string, 4 program: String as string,
-        5 protocol: String as string, 6 age_ms: u64 as uint64, 7 idle_ms: u64 as uint64, 8 unsent_bytes: u64 as uint64,
-        9 sessions: Vec<String> as string repeated, 10 watches: u64 as uint64
-    }
-    ClientWatch {
-        1 member: String as string, 2 user: String as string, 3 address: String as string, 4 program: String as string,
-        5 key: Bytes as bytes, 6 is_range: bool as bool, 7 is_hidden: bool as bool, 8 behind: u64 as uint64
-    }
-    ClientsResponse {
-        1 connections: Vec<ClientConnection> as message repeated, 2 watches: Vec<ClientWatch> as message repeated,
-        3 connection_count: u64 as uint64, 4 watch_count: u64 as uint64,
-        5 missing: Vec<MissingMember> as message repeated
-    }
-    MemberEvent {
-        1 time_ms: u64 as uint64, 2 member: String as string, 3 kind: String as string, 4 level: String as string,
-        5 text: String as string
-    }
-    EventsResponse {
-        1 events: Vec<MemberEvent> as message repeated, 2 missing: Vec<MissingMember> as message repeated
-    }
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Traffic {
+    #[prost(uint64, tag = "1")]
+    pub requests: u64,
+    #[prost(uint64, tag = "2")]
+    pub writes: u64,
+    #[prost(uint64, tag = "3")]
+    pub errors: u64,
+    #[prost(uint64, tag = "4")]
+    pub received_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub sent_bytes: u64,
+    #[prost(uint64, tag = "6")]
+    pub mean_latency_us: u64,
+    #[prost(uint64, tag = "7")]
+    pub max_latency_us: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct TopClient {
+    #[prost(string, tag = "1")]
+    pub user: String,
+    #[prost(string, tag = "2")]
+    pub address: String,
+    #[prost(string, tag = "3")]
+    pub program: String,
+    #[prost(message, optional, tag = "4")]
+    pub traffic: Option<Traffic>,
+    #[prost(string, repeated, tag = "5")]
+    pub members: Vec<String>,
+    #[prost(string, tag = "6")]
+    pub operation: String,
+    #[prost(bytes = "bytes", tag = "7")]
+    pub key: Bytes,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct TopPrefix {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub traffic: Option<Traffic>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct TopResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub clients: Vec<TopClient>,
+    #[prost(message, repeated, tag = "2")]
+    pub prefixes: Vec<TopPrefix>,
+    #[prost(message, repeated, tag = "3")]
+    pub missing: Vec<MissingMember>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ClientConnection {
+    #[prost(string, tag = "1")]
+    pub member: String,
+    #[prost(string, tag = "2")]
+    pub user: String,
+    #[prost(string, tag = "3")]
+    pub address: String,
+    #[prost(string, tag = "4")]
+    pub program: String,
+    #[prost(string, tag = "5")]
+    pub protocol: String,
+    #[prost(uint64, tag = "6")]
+    pub age_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub idle_ms: u64,
+    #[prost(uint64, tag = "8")]
+    pub unsent_bytes: u64,
+    #[prost(string, repeated, tag = "9")]
+    pub sessions: Vec<String>,
+    #[prost(uint64, tag = "10")]
+    pub watches: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ClientWatch {
+    #[prost(string, tag = "1")]
+    pub member: String,
+    #[prost(string, tag = "2")]
+    pub user: String,
+    #[prost(string, tag = "3")]
+    pub address: String,
+    #[prost(string, tag = "4")]
+    pub program: String,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub key: Bytes,
+    #[prost(bool, tag = "6")]
+    pub is_range: bool,
+    #[prost(bool, tag = "7")]
+    pub is_hidden: bool,
+    #[prost(uint64, tag = "8")]
+    pub behind: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ClientsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub connections: Vec<ClientConnection>,
+    #[prost(message, repeated, tag = "2")]
+    pub watches: Vec<ClientWatch>,
+    #[prost(uint64, tag = "3")]
+    pub connection_count: u64,
+    #[prost(uint64, tag = "4")]
+    pub watch_count: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub missing: Vec<MissingMember>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MemberEvent {
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(string, tag = "2")]
+    pub member: String,
+    #[prost(string, tag = "3")]
+    pub kind: String,
+    #[prost(string, tag = "4")]
+    pub level: String,
+    #[prost(string, tag = "5")]
+    pub text: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct EventsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub events: Vec<MemberEvent>,
+    #[prost(message, repeated, tag = "2")]
+    pub missing: Vec<MissingMember>,
 }
 
 #[cfg(test)]
