@@ -21,6 +21,8 @@ pub struct MemberStatus {
     /// feature level. `None` if there is no limit.
     pub capacity_bytes: Option<u64>,
     pub auth: AuthStatus,
+    /// See [`Node::state_age`](iosdb_core::Node::state_age).
+    pub state_age: iosdb_core::Nanos,
     pub storage: Storage,
     /// The wall-clock time in nanoseconds since 1970.
     pub unix_ns: u64,

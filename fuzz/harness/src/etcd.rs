@@ -115,6 +115,7 @@ fn member_status(revision: Revision) -> MemberStatus {
     };
     MemberStatus {
         auth: Default::default(),
+        state_age: Default::default(),
         status,
         unavailability: None,
         oldest_revision: Revision(0),

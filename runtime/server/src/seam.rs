@@ -29,6 +29,8 @@ pub struct MemberStatus {
     /// The bytes for the state and its history that the member announces at present.
     pub capacity_bytes: Option<u64>,
     pub auth: AuthStatus,
+    /// See [`Node::state_age`](iosdb_core::Node::state_age).
+    pub state_age: Nanos,
     pub storage: Storage,
     /// The node's part of the [memory pool](crate::ClientLimits::pool), in bytes.
     pub pooled_bytes: usize,

@@ -68,7 +68,10 @@ pub(super) struct Token {
 pub(super) struct CachedToken {
     user: String,
     version: u64,
+    /// In log time.
     valid_until: Time,
+    /// The same bound on the gateway's own clock, which keeps running while log time stands still.
+    valid_until_local: Time,
     revision: u64,
 }
 
@@ -342,12 +345,12 @@ impl Call {
         }
         let (revision, now, applied) =
             self.with_member_status(|member| (member.auth.revision, member.status.log_time, member.status.applied));
-        if let Some(cached) = self
-            .shared
-            .borrow()
-            .tokens
-            .get(&hash)
-            .filter(|cached| cached.revision == revision && now < cached.valid_until)
+        let local_now = self.now();
+        let state_age = self.with_member_status(|member| member.state_age);
+        if let Some(cached) = self.shared.borrow().tokens.get(&hash)
+            && cached.revision == revision
+            && now < cached.valid_until
+            && local_now < cached.valid_until_local
         {
             return Ok(self.caller_as(Some((&cached.user, cached.version))));
         }
@@ -359,10 +362,22 @@ impl Call {
             return Ok(self.caller.with_rejected_credentials());
         };
         let cache_ttl = Nanos(ttl.0 / CACHE_TTL_DIVISOR);
-        // The cache entry stays valid until log time advances, and log time may stand still for a whole tick interval.
-        // So the renewal comes one tick interval earlier.
+        // Log time is only as recent as the last batch, so the renewal comes one tick interval earlier.
         let remaining = end.since(now + cache_ttl);
-        if fixed_expiry.is_none() && remaining < Nanos(ttl.0 / 2) + tick_interval(remaining) {
+        let mut lifetime = end.since(now + state_age);
+        if fixed_expiry.is_some() {
+            lifetime = cache_ttl;
+        } else if lifetime == Nanos::ZERO {
+            // By this member's clock the token has expired since the last batch, for example in an outage. That clock
+            // may be wrong, so the log decides: a renewal succeeds only if the token is still valid.
+            let renewal = AuthRequest::RenewToken { hash }.to_bytes();
+            let (_, reply) =
+                error::result_of(self.as_member().submit(ExecutionMode::Write, renewal, is_urgent).await?)?;
+            if decode_auth_reply(&reply)?.is_err() {
+                return Ok(self.caller.with_rejected_credentials());
+            }
+            lifetime = ttl;
+        } else if remaining.min(lifetime) < Nanos(ttl.0 / 2) + tick_interval(remaining) {
             let deadline = self.request_deadline();
             self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
         }
@@ -371,7 +386,9 @@ impl Call {
         if tokens.len() == CACHED_TOKENS_MAX {
             tokens.pop_first();
         }
-        tokens.insert(hash, CachedToken { user, version, valid_until: end.min(now + cache_ttl), revision });
+        let valid_until = end.min(now + cache_ttl);
+        let valid_until_local = local_now + lifetime.min(cache_ttl);
+        tokens.insert(hash, CachedToken { user, version, valid_until, valid_until_local, revision });
         Ok(caller)
     }
 

@@ -169,6 +169,7 @@ impl World {
             usage: self.store.usage(),
             capacity_bytes: None,
             auth: self.store.auth_status(),
+            state_age: Nanos::ZERO,
             storage: self.storage.clone(),
             unix_ns: 1_782_000_000_000_000_000,
         }

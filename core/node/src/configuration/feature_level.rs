@@ -36,6 +36,8 @@ pub const DIGESTS_FEATURE_LEVEL: u32 = 2;
 pub const NAMED_START_FEATURE_LEVEL: u32 = 3;
 /// The feature level from which a service gets [seeds for its ids](crate::service::Watchable::seed_ids).
 pub const ID_SEEDS_FEATURE_LEVEL: u32 = 3;
+/// The feature level from which a service learns [how much log time it has lost](crate::service::Timed::on_time_lost).
+pub const LOST_TIME_FEATURE_LEVEL: u32 = 3;
 /// The highest feature level that this binary supports.
 pub const NEWEST_FEATURE_LEVEL: u32 = 3;
 /// A feature level that adds nothing. The simulator gives a node this level in its [`Options`](crate::Options) to

@@ -105,6 +105,11 @@ impl<S: Service> Node<S> {
         progress
     }
 
+    /// How long ago the last applied batch was proposed, by this member's own wall clock, which may be wrong.
+    pub fn state_age(&self) -> Nanos {
+        self.machine.age_at(crate::UnixTime::from_nanos(self.clocks.unix_ns))
+    }
+
     /// Whether the state of this member is recent enough to decide what `caller` may see.
     pub fn has_current_permissions_of(&self, caller: CallerRef<'_>) -> bool {
         !self.replica.member.paxos().has_lost_state() && !self.has_outdated_permissions(caller)

@@ -253,6 +253,11 @@ pub trait Timed {
     /// clocks may have jumped, `stepped_after` is the log time since the previous batch.
     fn set_wall_clock_time(&mut self, _time: UnixTime, _stepped_after: Option<Nanos>) {}
 
+    /// Called before a batch if the time of day has advanced by `lost` more than log time since the previous batch, as
+    /// in an outage. Every expiry in log time is then late by that much. A lease needs this delay, because its holder
+    /// could not refresh it. A lifetime that must not be exceeded has to be shortened here.
+    fn on_time_lost(&mut self, _lost: Nanos) {}
+
     /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
     /// `context.position` is 0, and `context.caller` is anonymous.
     fn advance(&mut self, _context: &ApplyContext) {}

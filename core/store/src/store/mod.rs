@@ -599,6 +599,10 @@ impl Timed for Store {
         self.set_time(time, stepped_after);
     }
 
+    fn on_time_lost(&mut self, lost: Nanos) {
+        self.users.shorten_tokens(lost);
+    }
+
     fn advance(&mut self, context: &ApplyContext) {
         self.log_time = context.log_time;
         self.history.expire_compacted(context.log_time);

@@ -179,6 +179,7 @@ impl Fixture {
                 pooled_bytes: 0,
                 capacity_bytes: None,
                 auth: Default::default(),
+                state_age: Default::default(),
                 status: self.status.clone(),
                 unavailability: None,
                 oldest_revision: Revision(1),

@@ -665,6 +665,7 @@ pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) 
         usage: service.usage(),
         capacity_bytes: node.capacity_bytes(),
         auth: service.auth_status(),
+        state_age: node.state_age(),
         storage: disk.storage(now),
         pooled_bytes: pooled_bytes(node),
         unix_ns: unix_ns(),

@@ -217,7 +217,16 @@ impl Gateway for StoreGateway {
             self.router.render_pages(&mut self.etcd, &diagnostics);
         }
         let MemberStatus {
-            status, unavailability, oldest_revision, usage, capacity_bytes, auth, storage, unix_ns, ..
+            status,
+            unavailability,
+            oldest_revision,
+            usage,
+            capacity_bytes,
+            auth,
+            state_age,
+            storage,
+            unix_ns,
+            ..
         } = status.member;
         let follows_other_member = status.leader.is_some_and(|leader| leader != status.node);
         let member = iosdb_gateway::MemberStatus {
@@ -227,6 +236,7 @@ impl Gateway for StoreGateway {
             usage,
             capacity_bytes,
             auth,
+            state_age,
             storage,
             unix_ns,
         };

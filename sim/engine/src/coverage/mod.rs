@@ -66,6 +66,8 @@ coverage_points! {
     CompactedByAge = "compacted_by_age",
     /// In a run with quiet periods, a session expires while other clients keep theirs.
     SessionExpired = "session_expired",
+    /// An outage shortens the lifetime of a token.
+    TokensShortened = "tokens_shortened",
     /// In a run with quiet periods, a token of an etcd client expires.
     TokenExpired = "token_expired",
     /// In a run with quiet periods, a lease expires that a gateway has granted for a `Lock` call without a lease.

@@ -289,6 +289,7 @@ impl ModelCheck {
                     }
                     if index > self.last_index() {
                         self.model.begin_ids(level, digest);
+                        self.count_lost_time(event, level, log_time, timed_batch);
                         self.execute_batch(event, id, index, (digest, log_time, timed_batch), &requests)?;
                     }
                     requests.clear();
@@ -330,6 +331,15 @@ impl ModelCheck {
         }
         self.model.set_capacities(capacities);
         Ok(())
+    }
+
+    /// From feature level 3 on, an outage counts against the lifetimes of tokens.
+    fn count_lost_time(&mut self, event: &Event<'_>, level: u32, log_time: Time, timed_batch: Option<&Batch>) {
+        let timestamp = timed_batch.and_then(Batch::timestamp);
+        if let Some(timestamp) = timestamp.filter(|timestamp| level >= 3 && !timestamp.has_clock_stepped) {
+            let has_shortened = self.model.count_lost_time(timestamp.wall_clock_time, log_time);
+            sometimes!(event.tally(), TokensShortened, has_shortened);
+        }
     }
 
     fn execute_batch(

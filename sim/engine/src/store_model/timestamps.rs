@@ -2,12 +2,12 @@
 //! find out which authors are still in use, the model searches its whole state instead of counting references.
 
 use super::{Change, State, StoreModel, execution::Outcome};
-use iosdb_core::{Revision, Time, UnixTime};
+use iosdb_core::{Nanos, Revision, Time, UnixTime};
 use iosdb_store::{
     Author, ChangePage, ChangeQuery, ChangeTimestamp, Codec, Cursor, ExecutionError, Keys, List, Pair, Store,
     TimestampedEvent, encode_list,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, rc::Rc};
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct ModelTimestamp {
@@ -31,6 +31,18 @@ impl StoreModel {
             self.state.first_time = (time, self.state.revision);
         }
         self.state.timestamp.time = self.state.timestamp.time.max(time);
+    }
+
+    /// Announces the time of day and the log time of the next batch. Tokens lose the time that log time has missed, if
+    /// that is more than a second. Returns whether a token is affected.
+    pub fn count_lost_time(&mut self, time: UnixTime, log_time: Time) -> bool {
+        let before = self.state.calendar.wall_clock_time(self.state.calendar.now());
+        let lost = Nanos(time.since(before).0.saturating_sub(log_time.since(self.state.log_time).0));
+        let is_lost = before.is_known() && lost > Nanos::secs(1);
+        if is_lost {
+            Rc::make_mut(&mut self.state.users).shorten_tokens(lost);
+        }
+        is_lost && self.state.users.next_expiry(Time::ZERO).is_some()
     }
 
     /// Sets the author of the next request.

@@ -54,6 +54,10 @@ impl Users {
         self.tokens.values().any(|token| token.end <= now)
     }
 
+    pub(super) fn shorten_tokens(&mut self, lost: Nanos) {
+        self.tokens.values_mut().for_each(|token| token.end = Time(token.end.0.saturating_sub(lost.0)));
+    }
+
     /// The next time at which a token expires. A token is kept until then, even if it is no longer valid.
     pub(super) fn next_expiry(&self, now: Time) -> Option<Time> {
         self.tokens.values().map(|token| token.end).filter(|end| *end > now).min()

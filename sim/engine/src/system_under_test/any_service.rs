@@ -299,6 +299,10 @@ impl Timed for AnyService {
         delegate!(self, service => service.set_wall_clock_time(time, stepped_after));
     }
 
+    fn on_time_lost(&mut self, lost: Nanos) {
+        delegate!(self, service => service.on_time_lost(lost));
+    }
+
     fn advance(&mut self, context: &ApplyContext) {
         delegate!(self, service => service.advance(context));
     }

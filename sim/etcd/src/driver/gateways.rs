@@ -215,6 +215,7 @@ impl Driver<'_> {
             usage,
             capacity_bytes: None,
             auth,
+            state_age: node.state_age(),
             storage,
             unix_ns: self.world.now().0,
         }

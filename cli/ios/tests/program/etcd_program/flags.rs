@@ -257,6 +257,32 @@ fn token_issued_in_place_of_a_jwt_expires_even_while_it_is_used() {
 }
 
 #[test]
+fn an_outage_counts_against_the_lifetime_of_a_token() {
+    let hosts = Hosts::new();
+    let root = r#"{"name": "root", "password": "secret"}"#;
+    let start = |ttl| hosts.start(0, &[], &format!("--auth-token-ttl {ttl}"));
+    let log_in = || hosts.call(0, "auth/authenticate", root)["token"].as_str().unwrap().to_owned();
+    let read = |token: &str| {
+        send_request(hosts.plaintext_address(0), "POST /v3/kv/range", &format!("Authorization: {token}\r\n"), KEY)
+            .status
+    };
+    let member = start(3600);
+    hosts.call(0, "auth/user/add", root);
+    hosts.call(0, "auth/user/grant", r#"{"user": "root", "role": "root"}"#);
+    hosts.call(0, "auth/enable", "{}");
+    let long_lived = log_in();
+    drop(member);
+    let member = start(4);
+    let [used_first, used_after_a_write] = [log_in(), log_in()];
+    drop(member);
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    let _member = start(4);
+    assert_eq!(read(&used_first), 401);
+    log_in();
+    assert_eq!([read(&used_after_a_write), read(&long_lived)], [401, 200]);
+}
+
+#[test]
 fn http_flags_apply_and_one_port_serves_both_http_and_https() {
     let hosts = Hosts::new();
     let host = hosts.hosts[0];

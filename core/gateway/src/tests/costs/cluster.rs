@@ -278,6 +278,7 @@ impl Cluster {
         let oldest_revision = store.oldest_revision();
         let usage = store.usage();
         let auth = store.auth_status();
+        let state_age = node.state_age();
         gateway.run_iteration(
             now,
             MemberStatus {
@@ -287,6 +288,7 @@ impl Cluster {
                 usage,
                 capacity_bytes: None,
                 auth,
+                state_age,
                 storage,
                 unix_ns: now.0,
             },

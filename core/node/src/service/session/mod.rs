@@ -62,7 +62,7 @@ use crate::{
     configuration::{
         Configuration,
         capacity::{Capacities, Capacity},
-        feature_level::{FIRST_FEATURE_LEVEL, ID_SEEDS_FEATURE_LEVEL},
+        feature_level::{FIRST_FEATURE_LEVEL, ID_SEEDS_FEATURE_LEVEL, LOST_TIME_FEATURE_LEVEL},
     },
     history::ConfigurationHistory,
     ids::{Index, Revision, Sequence, SessionId},
@@ -306,6 +306,14 @@ impl<S: Service> Machine<S> {
             self.log_time = self.log_time.max(timestamp.time);
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Event(NodeEvent::Expired { session })));
+        if !timestamp.has_clock_stepped && self.feature_level >= LOST_TIME_FEATURE_LEVEL {
+            let lost =
+                self.age_at(timestamp.wall_clock_time).0.saturating_sub(self.log_time.since(previous_log_time).0);
+            // A smaller difference may be one between the clocks of two leaders.
+            if Nanos(lost) > UnixTime::TOLERANCE {
+                self.service.on_time_lost(Nanos(lost));
+            }
+        }
         if timestamp.wall_clock_time.is_known() {
             Output::emit_event(out, NodeEvent::TimeOfDayBatch { batch: batch.clone() });
             self.service.set_wall_clock_time(
@@ -535,6 +543,11 @@ impl<S: Service> Machine<S> {
 
     pub(crate) fn free_garbage(&mut self) {
         self.service.free_garbage();
+    }
+
+    /// How long ago the last batch was proposed, if the time of day is `now`. Zero if the state has no time of day.
+    pub(crate) fn age_at(&self, now: UnixTime) -> Nanos {
+        self.service.wall_clock_time().filter(|time| time.is_known()).map_or(Nanos::ZERO, |time| now.since(time))
     }
 
     /// The current log time: the highest time of any timestamp that passed the [`TimestampFilter`].

@@ -99,6 +99,10 @@ impl Users {
         self.tokens.expire(log_time);
     }
 
+    pub fn shorten_tokens(&mut self, lost: Nanos) {
+        self.tokens.shorten(lost);
+    }
+
     pub fn next_expiry(&self) -> Option<Time> {
         self.tokens.next_expiry()
     }

@@ -5,9 +5,10 @@ use crate::auth::TokenHash;
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     string::String,
+    vec::Vec,
 };
 use iosdb_core::{
-    Time,
+    Nanos, Time,
     audit::{self, AuditResult},
 };
 use serde::{Deserialize, Serialize};
@@ -80,6 +81,14 @@ impl Tokens {
         for _ in 0..EXPIRED_MAX {
             let Some(&(_, hash)) = self.by_expiry.first().filter(|(end, _)| *end <= log_time) else { return };
             self.remove(hash);
+        }
+    }
+
+    /// Makes all tokens expire earlier by `lost`. Unlike a lease, a token must not outlive its lifetime in an outage.
+    pub fn shorten(&mut self, lost: Nanos) {
+        let tokens: Vec<_> = self.table.iter().map(|(hash, token)| (*hash, token.clone())).collect();
+        for (hash, token) in tokens {
+            self.insert(hash, Token { end: Time(token.end.0.saturating_sub(lost.0)), ..token });
         }
     }
 
