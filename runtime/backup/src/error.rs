@@ -96,11 +96,6 @@ pub enum UsageError {
 
     #[error("--follow writes many files, and lists them to resume. Specify a directory or s3://BUCKET/PATH")]
     ArchiveInFile,
-    #[error(
-        "{dir} holds the archive of the cluster {archived}, but this cluster is {actual}, which was not \
-         restored from it. Run `ios restore {dir}`, or follow into a new path"
-    )]
-    ForeignArchive { dir: String, archived: ClusterId, actual: ClusterId },
     #[error("{0} holds an encrypted archive. Specify --recipient, or follow into a new path")]
     EncryptedArchive(String),
     #[error("{dir}: {error}")]

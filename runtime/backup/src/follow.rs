@@ -176,9 +176,7 @@ fn prepare(job: &BackupJob, dir: &Location) -> Result<Catalog, BackupError> {
         && own_timeline.is_none()
         && !has_ancestor(job, &timeline_catalogs)?
     {
-        let dir = dir.to_string();
-        let archived = last.cluster;
-        return Err(UsageError::ForeignArchive { dir, archived, actual: cluster }.into());
+        (job.notify)(Notice::UnrelatedArchive { dir, archived: last.cluster, actual: cluster });
     }
     // An unreadable base is ignored, because it must not keep the archive writer from taking a new one.
     let last_base = timeline_catalogs

@@ -21,6 +21,7 @@ pub enum Notice<'a> {
     NotDrained,
     NotRecorded { error: BackupError },
     ForeignFilesKept { dir: &'a Location, cluster: ClusterId },
+    UnrelatedArchive { dir: &'a Location, archived: ClusterId, actual: ClusterId },
     LaterBackupKept { name: &'a str },
     NewerBackupKept { name: &'a str },
     BackupNotUsed { name: &'a str, revision: Revision },
@@ -53,6 +54,12 @@ impl fmt::Display for Notice<'_> {
             Self::NotRecorded { error } => {
                 write!(f, "warning: the backup is complete, but the cluster has not recorded it: {error}")
             }
+            Self::UnrelatedArchive { dir, archived, actual } => write!(
+                f,
+                "warning: {dir} holds the archive of the cluster {archived}, but this cluster is {actual}, which was \
+                 not restored from it. Both are kept, and a restore has to choose one with --timeline. If this cluster \
+                 has lost its data, restore it with --timeline {archived}"
+            ),
             Self::ForeignFilesKept { dir, cluster } => write!(
                 f,
                 "{dir}: only the files of this cluster, {cluster}, are pruned. Delete the files of other clusters \

@@ -1,8 +1,8 @@
 //! Groups the files of an archive by cluster. A restored cluster has a new id, but continues to archive into the same
 //! directory. The files of each cluster form a *timeline*.
 //!
-//! A restore records the old cluster among the *ancestors* of the state. A cluster may add its timeline to an existing
-//! archive only if one of its ancestors is archived there.
+//! A restore records the old cluster among the *ancestors* of the state. A timeline is read by default only if it
+//! is the only one, or if one of its ancestors is archived in the same directory.
 
 use iosdb_store::archive::{Catalog, Object, Period};
 use std::collections::BTreeMap;

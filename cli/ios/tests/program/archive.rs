@@ -116,9 +116,28 @@ fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_ne
     for line in [restore, "backup inspect TARGET"] {
         archive.expect(&cluster, line, 4, "Choose one with --timeline");
     }
-    archive.expect(&restored_cluster, "backup --follow TARGET", 2, "was not restored from it");
     let id = cluster.status(0).unwrap().cluster.unwrap();
     archive.expect(&cluster, &format!("get conf/a --archive TARGET --timeline {id}"), 0, "first");
+}
+
+#[test]
+fn a_cluster_that_has_lost_its_data_is_archived_beside_its_predecessor() {
+    let (cluster, archive) = start_with_archive("");
+    drop(archive.follow(&cluster, FLUSH_OFTEN));
+    let empty_cluster = Cluster::start(1, "");
+    empty_cluster.ios(&["put", "conf/a", "after the loss"]);
+    let read = |cluster: &Cluster| {
+        format!("get conf/a --archive TARGET --timeline {}", cluster.status(0).unwrap().cluster.unwrap())
+    };
+    let follow = "backup --follow TARGET --flush-every 50ms --keep-for 1ms";
+    let _writer = Process::start(&mut archive.command(&empty_cluster, follow));
+    eventually("the new cluster is archived", || {
+        exit_code_and_output(&mut archive.command(&cluster, &read(&empty_cluster))).1.contains("after the loss")
+    });
+    archive.expect(&cluster, &read(&cluster), 0, "first");
+    for line in ["restore TARGET --data new", "get conf/a --archive TARGET"] {
+        archive.expect(&cluster, line, 4, "Choose one with --timeline");
+    }
 }
 
 #[test]
