@@ -333,7 +333,7 @@ fn summary_shows_how_to_repeat_the_run_and_an_unknown_fault_lists_the_valid_ones
         while [ \"$(pid)\" = $first ]; do sleep 0.2; done; exit 7";
     let (code, printed) = exit_code_and_output(&mut dev_with_script(temporary.path(), "-n 1 --faults=crash", script));
     let seed = printed.split_once("faults (seed ").unwrap().1.split_once("): 1 crash\n").expect(&printed).0;
-    assert!(code == 7 && printed.contains(&format!(" dev -n 1 --faults=crash --seed {seed} -- sh -ec")), "{printed}");
+    assert!(code == 7 && printed.contains(&format!(" dev -n 1 '--faults=crash' --seed {seed} -- sh -ec")), "{printed}");
     let (code, printed) = exit_code_and_output(&mut dev_with_script(temporary.path(), "--faults=refusal,lost", ""));
     assert!(code == 2 && printed.contains("stale-read, expired-lease, expired-token, crash, pause"), "{printed}");
     let (code, printed) =
