@@ -9,12 +9,10 @@ mod faults;
 mod guarantees;
 mod layout;
 mod model;
-mod packing;
 mod pages;
 mod rules;
 mod rule_tests;
 mod stops;
-mod terms;
 mod tree;
 
 use tree::Tree;

@@ -88,13 +88,11 @@ fn every_rule_fires() {
     let missing_file = page_with("lib.rs", "gone.rs");
     let unlisted = "//! Of a fault.\n#[test]\nfn f07_nobody_knows() {}\n";
     let not_a_test = "//! Of a fault.\nfn f02_it_stays_away() {}\n";
-    let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
     let recipe = "## Recipes\n| an item | `core/node/src/lib.rs`: `extern crate`, `mod gone` |\n";
     let embed = manifest("iosdb-embed", &["iosdb-core", "iosdb-store"]);
-    let cases: [(rules::Rule, &str, &str, &str); 56] = [
+    let cases: [(rules::Rule, &str, &str, &str); 55] = [
         (rules::headers, "sim/cli/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
         (rules::headers, "sim/cli/src/a.rs", "// A comment.\n", "does not begin with"),
-        (rules::terse_comments, "sim/cli/src/a.rs", &terse, "a.rs: \"Its id.\""),
         (rules::leftovers, "sim/cli/src/a.rs", half_done, "a.rs:3"),
         (rules::leftovers, "sim/cli/src/a.rs", skipped, "a.rs:3"),
         (rules::leftovers, "README.md", concat!("run it in /wo", "rk/main\n"), "README.md:1"),

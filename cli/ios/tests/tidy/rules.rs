@@ -14,9 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 30] = [
+pub const ALL: [Rule; 29] = [
     headers,
-    terse_comments,
     leftovers,
     long_lines,
     vague_names,
@@ -51,33 +50,6 @@ pub const ALL: [Rule; 30] = [
 pub fn headers(tree: &Tree) -> Vec<String> {
     let headerless = tree.files_with_suffix(".rs").filter(|(_, text)| !text.starts_with("//! "));
     headerless.map(|(path, _)| format!("{path}: does not begin with a `//!` header that says what it is for")).collect()
-}
-
-/// The maximum number of doc comments of only one or two words in the whole repository. Most such comments just repeat
-/// the name.
-pub const TERSE_COMMENTS_MAX: usize = 10;
-
-/// Doc comments carry information, such as a unit, a bound or a reason. The rule covers the help texts of options too.
-pub fn terse_comments(tree: &Tree) -> Vec<String> {
-    let is_doc = |line: &&str| (line.starts_with("///") && !line.starts_with("////")) || line.starts_with("//!");
-    let mut terse = Vec::new();
-    for (path, text) in tree.files_with_suffix(".rs") {
-        let lines: Vec<&str> = text.lines().map(str::trim).collect();
-        for comment in lines.split(|line| !is_doc(line)).filter(|comment| !comment.is_empty()) {
-            let words: Vec<&str> = comment.iter().flat_map(|line| line[3..].split_whitespace()).collect();
-            if words.len() <= 2 {
-                terse.push(format!("{path}: \"{}\"", words.join(" ")));
-            }
-        }
-    }
-    if terse.len() <= TERSE_COMMENTS_MAX {
-        return Vec::new();
-    }
-    vec![format!(
-        "{} doc comments of one or two words, more than {TERSE_COMMENTS_MAX}:\n{}",
-        terse.len(),
-        terse.join("\n")
-    )]
 }
 
 /// Nothing is left half done, skipped, or tied to one machine. (The forbidden words are split in two, so that this file

@@ -8,8 +8,6 @@ pub struct Tree {
     /// Rust, Markdown and TOML files, scenarios, `.txt` files (such as golden scripts), `.ci/run` and `Cargo.lock` are
     /// stored with their text. All other files are stored as empty strings.
     pub files: BTreeMap<String, String>,
-    /// The text of those other files that are valid UTF-8, such as scripts. Only the rule for retired terms reads it.
-    pub other_texts: BTreeMap<String, String>,
 }
 
 /// Generated directories, which the rules ignore.
@@ -34,11 +32,6 @@ impl Tree {
                     self.read(&entry.path(), &format!("{path}/"));
                 }
             } else {
-                if !has_stored_text(&path)
-                    && let Ok(text) = fs::read_to_string(entry.path())
-                {
-                    self.other_texts.insert(path.clone(), text);
-                }
                 let text = if has_stored_text(&path) { fs::read_to_string(entry.path()) } else { Ok(String::new()) };
                 self.files.insert(path, text.expect("these files are text"));
             }
@@ -48,7 +41,7 @@ impl Tree {
     /// A tree built from `(path, text)` pairs.
     pub fn synthetic(files: &[(&str, &str)]) -> Self {
         let files = files.iter().map(|(path, text)| (path.to_string(), text.to_string())).collect();
-        Tree { files, ..Tree::default() }
+        Tree { files }
     }
 
     /// The files whose path ends with `suffix`.
