@@ -82,12 +82,6 @@ impl Point {
     pub fn wall_clock_time(self) -> UnixTime {
         self.time.shifted(self.shift)
     }
-
-    /// The former name of [`Self::wall_clock_time`]. It stays because users of `iosdb-client` can call it.
-    #[deprecated(note = "renamed to `wall_clock_time`")]
-    pub fn time_of_day(self) -> UnixTime {
-        self.wall_clock_time()
-    }
 }
 
 impl Codec<'_> for Point {

@@ -84,8 +84,3 @@ pub use iosdb_store::{
 };
 pub use reply::EncodedReply;
 pub use transaction::{Committed, Compare, Executed, Operation, OperationResult, Transaction};
-
-// Former names, kept for source compatibility. They are re-exports because variants cannot be imported through a type
-// alias, although the compiler does not warn about a deprecated re-export.
-#[doc(hidden)]
-pub use self::{EncodedReply as Answer, Membership as Roster, Rejection as Refusal, ReplySummary as BriefReply};

@@ -184,18 +184,6 @@ impl Operator {
         }
     }
 
-    /// The former name of [`Operator::membership`].
-    #[deprecated(note = "renamed to `membership`")]
-    pub fn roster(&mut self) -> Result<Membership, ChangeError> {
-        self.membership()
-    }
-
-    /// The former name of [`Operator::membership_for`].
-    #[deprecated(note = "renamed to `membership_for`")]
-    pub fn roster_for(&mut self, edit: &Edit) -> Result<Membership, ChangeError> {
-        self.membership_for(edit)
-    }
-
     fn poll_membership(&mut self) -> Result<Membership, ChangeError> {
         let started = self.clock.now();
         let result = self.race_for_membership(self.leader_wait.min(self.deadline.since(started)).max(FIRST_TIMEOUT));

@@ -276,12 +276,6 @@ impl Membership {
         Placement { role, zone: zone.map(|addresses| addresses.zone.clone()).unwrap_or_default() }
     }
 
-    /// The former name of [`Membership::placement`]. It remains because `iosdb-client` re-exports this type.
-    #[deprecated(note = "renamed to `placement`")]
-    pub fn place(&self, id: NodeId) -> Placement {
-        self.placement(id)
-    }
-
     /// Whether a single member forms the quorums. Adding a second voter to such a cluster has to be forced, because
     /// both voters are then needed for a quorum.
     pub fn has_one_voter(&self) -> bool {

@@ -78,12 +78,6 @@ impl Action {
             Action::Exists => "it exists, but has changed",
         })
     }
-
-    /// The former name of [`Self::skip_reason`]. It stays because users of `iosdb-client` can call it.
-    #[deprecated(note = "renamed to `skip_reason`")]
-    pub fn obstacle(self) -> Option<&'static str> {
-        self.skip_reason()
-    }
 }
 
 impl<'a> Codec<'a> for PlanPage<'a> {

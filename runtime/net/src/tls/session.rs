@@ -128,12 +128,6 @@ impl Session {
         Ok(())
     }
 
-    /// The former name of [`Self::recheck_certificate`]. It stays because users of `iosdb-client` can call it.
-    #[deprecated(note = "renamed to `recheck_certificate`")]
-    pub fn check_again(&mut self, unix_seconds: u64) -> Result<(), String> {
-        self.recheck_certificate(unix_seconds)
-    }
-
     /// The protocol that both sides have agreed on in the handshake.
     pub fn alpn(&self) -> Option<&[u8]> {
         self.connection.alpn_protocol()
@@ -155,13 +149,6 @@ impl Session {
     /// plaintext.
     pub fn is_authenticated(&self) -> bool {
         self.last_check.is_some() || self.side == Side::Client
-    }
-
-    /// The former name of [`Self::is_authenticated`]. It remains because it is reachable from the public API of
-    /// `iosdb-client`, which is frozen.
-    #[deprecated(note = "renamed to `is_authenticated`")]
-    pub fn identifies(&self) -> bool {
-        self.is_authenticated()
     }
 
     fn verified_certificate(&self) -> Option<&CertificateDer<'static>> {
