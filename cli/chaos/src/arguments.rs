@@ -5,8 +5,10 @@ use clap::Args;
 use iosdb::{
     exit::{CommandError, Exit},
     options::parse_positive_duration,
+    own_path,
 };
 use iosdb_core::Nanos;
+use rustix::fs::{Access, access};
 use std::path::PathBuf;
 
 /// The maximum duration of a run. The clients' history stays in memory until it is checked, so runs must be limited.
@@ -25,6 +27,10 @@ pub struct ChaosOptions {
     /// load. Member 0 is never restarted. Writes the plot soak.svg to --dir
     #[arg(long, requires = "dir", conflicts_with = "cycles")]
     pub soak: bool,
+    /// Test a rolling upgrade from this older `ios` binary. It creates the cluster, and each restart of a member picks
+    /// either that version or this one. At the end, all members are upgraded and the cluster version is raised
+    #[arg(long, value_name = "BINARY", conflicts_with = "soak", value_parser = parse_binary)]
+    pub previous: Option<PathBuf>,
     /// How long to inject faults. The run takes longer, because the last fault must end and the final checks follow
     #[arg(long = "for", value_name = "TIME", default_value = "3m", value_parser = parse_duration)]
     #[arg(default_value_if("soak", "true", "2h"))]
@@ -54,6 +60,11 @@ pub struct ChaosOptions {
 }
 
 impl ChaosOptions {
+    /// The binary that formats the data directories, and with which the members start for the first time.
+    pub fn first_binary(&self) -> Result<PathBuf, CommandError> {
+        self.previous.clone().map_or_else(own_path, Ok)
+    }
+
     /// `all` leaves out the faults that do not fit the kind of run. Naming one of them is an error.
     pub fn with_possible_faults(mut self) -> Result<Self, CommandError> {
         let is_possible =
@@ -75,6 +86,13 @@ fn parse_duration(text: &str) -> Result<Nanos, String> {
         duration if duration > DURATION_MAX => Err(format!("must be at most {DURATION_MAX}; use several runs instead")),
         duration => Ok(duration),
     }
+}
+
+/// Returns an absolute path, because members run in other directories.
+fn parse_binary(text: &str) -> Result<PathBuf, String> {
+    let path = std::path::absolute(text).map_err(|error| error.to_string())?;
+    access(&path, Access::EXEC_OK).map_err(|error| format!("cannot run that file: {error}"))?;
+    if path.is_file() { Ok(path) } else { Err("that is not a file; name an `ios` binary".to_owned()) }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use crate::{
     outcome::{FaultOutcome, RunError, ensure, violation},
     process_faults::kill_member,
     test_cluster::{RESPONSE_TIMEOUT, TestCluster, took_effect},
+    versions::Version,
     watchers::abridge,
 };
 use iosdb_client::{Change, Operation, Value};
@@ -68,7 +69,15 @@ fn restore(
     for id in cluster.members.ids() {
         remove_directory(&cluster.members.get(id).data)?;
         cluster.ios(&format!("restore {source} --id {id} --data n{id}"))?;
+        if let Some(versions) = &mut cluster.versions {
+            // A restored cluster gets the highest cluster version that all of its members support. So one of them has
+            // to run the previous binary, or that binary could never start again.
+            versions.required = (id + 1 == cluster.members.ids().end).then_some(Version::Previous);
+        }
         cluster.start(id)?;
+    }
+    if let Some(versions) = &mut cluster.versions {
+        versions.required = None;
     }
     cluster.ios("health --wait")?;
     ensure(current_revision(cluster)? > old_revision, "the revision has not grown at a restore")?;

@@ -122,7 +122,7 @@ fn restart_with_fake_clock(
     let mut environment = vec![("LD_PRELOAD", library.into()), ("FAKETIME_TIMESTAMP_FILE", file.clone().into())];
     environment.extend(settings.iter().map(|(name, value)| (*name, OsString::from(value))));
     cluster.stop(id)?;
-    cluster.start_with_env(id, &environment)?;
+    cluster.start_with(id, &[], &environment)?;
     cluster.await_recovery().map(|()| file)
 }
 

@@ -188,7 +188,7 @@ pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     copy_directory(&cluster.members.get(id).data, &clone.data)?;
     cluster.signal(id, Signal::CONT)?;
     let [peer, client] = [PEER_PORT, CLIENT_PORT].map(|port| format!("0.0.0.0:{port}"));
-    clone.start(&["--listen-peer", &peer, "--listen-client", &client], &[])?;
+    cluster.start_spare(&mut clone, &["--listen-peer", &peer, "--listen-client", &client])?;
     // The clone's certificate is not valid for the spare host, so its status cannot be queried. Read its log instead.
     let reason = "in quarantine: its data directory is an old copy or a clone";
     cluster

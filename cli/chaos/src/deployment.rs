@@ -75,7 +75,7 @@ impl Deployment {
         deployment.tls_table = deployment.ios("tls init")?;
         deployment.configure(nodes)?;
         deployment.issue_certificates("tls")?;
-        let mut members = LocalCluster::new(&root.join("ios"), root);
+        let mut members = LocalCluster::new(&chaos.first_binary()?, root);
         for host in &deployment.hosts[..nodes.into()] {
             let member = members.add((host.address, CLIENT_PORT).into());
             deployment.assign_host(member, host);
@@ -142,10 +142,15 @@ impl Deployment {
 
     /// Makes a member run on `host`, with the certificate of its own user.
     fn assign_host(&self, member: &mut MemberProcess, host: &Host) {
-        let files = TLS_VARIABLES.into_iter().zip(self.secrets.tls_files(&format!("member-{}", member.id)));
+        let files = self.tls_environment(&format!("member-{}", member.id));
         member.wrapper = vec!["env".into()];
         member.wrapper.extend(files.map(|(name, path)| format!("{name}={}", path.display()).into()));
         member.wrapper.extend(host.command_prefix());
+    }
+
+    /// The environment variables with which `ios` connects as `user`.
+    pub fn tls_environment(&self, user: &str) -> impl Iterator<Item = (&'static str, PathBuf)> + use<> {
+        TLS_VARIABLES.into_iter().zip(self.secrets.tls_files(user))
     }
 
     /// Runs `ios` as the user `root`, and returns its standard output. Any exit code except 0 is a violation.
@@ -177,7 +182,7 @@ impl Deployment {
         command.args(["--pdeathsig", "KILL", "./ios"]).args(arguments.split(' '));
         // Remove the inherited variables of `ios`, because they are meant for another cluster.
         ios_variable_names().iter().for_each(|name| _ = command.env_remove(name));
-        command.envs(TLS_VARIABLES.into_iter().zip(self.secrets.tls_files(user)));
+        command.envs(self.tls_environment(user));
         command.env("IOS_CONFIG", "ios.toml").current_dir(&self.root).process_group(0);
         command
     }

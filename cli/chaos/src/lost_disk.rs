@@ -24,7 +24,7 @@ const DOWNTIME: (Nanos, Nanos) = (Nanos::millis(200), Nanos::millis(1000));
 pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     lose_and_replace(cluster, |cluster, id| {
         let join_address = cluster.members.get(u8::from(id == 0)).client;
-        Ok(cluster.members.get_mut(id).start(&["--join", &join_address.to_string(), "--replace"], &[])?)
+        cluster.start_with(id, &["--join", &join_address.to_string(), "--replace"], &[])
     })
 }
 
@@ -32,7 +32,7 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 /// a voter.
 pub fn replace_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     lose_and_replace(cluster, |cluster, id| {
-        cluster.start_with_env(id, &[("IOS_NODE_REPLACE", "auto".into())])?;
+        cluster.start_with(id, &[], &[("IOS_NODE_REPLACE", "auto".into())])?;
         await_learner(cluster)?;
         cluster.ios(&format!("member replace {id} --timeout {RECOVERY_TIMEOUT}"))?;
         cluster.ios("health --wait").map(drop)

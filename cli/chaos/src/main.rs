@@ -16,7 +16,8 @@
 //! - Locks and leases must have kept their guarantees.
 //!
 //! With `--deployed`, the cluster is a [`deployment`], and the operator's [`procedures`] are among the faults. A
-//! [`soak`] is a deployed run that lasts for hours, with the load of [`kubernetes`] added.
+//! [`soak`] is a deployed run that lasts for hours, with the load of [`kubernetes`] added. With `--previous`, the
+//! members run two [`versions`] of Ios.
 //!
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the
 //! faults but not the run. Only the simulator reproduces a run exactly.
@@ -59,6 +60,7 @@ mod costly_tls;
 mod full;
 mod slow;
 mod steps;
+mod versions;
 
 use arguments::ChaosOptions;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -76,6 +78,7 @@ Examples:
   ios-chaos
   ios-chaos -n 5 --for 5m --seed 7
   ios-chaos --deployed --cycles 1
+  ios-chaos --previous ./ios-previous --cycles 3
   ios-chaos --soak --dir ./soak
   ios-chaos --cycles 1 --faults kill,partition,disk-error --dir ./chaos";
 

@@ -48,7 +48,7 @@ pub fn slow_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     };
     for id in cluster.members.ids() {
         cluster.stop(id)?;
-        cluster.start_with_env(id, &disks.environment(id))?;
+        cluster.start_with(id, &[], &disks.environment(id))?;
         cluster.await_recovery()?;
     }
     let rate = cluster.rng.random_range(BOTTLENECK_RATE);

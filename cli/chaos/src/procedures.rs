@@ -51,7 +51,7 @@ pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     cluster.deployment().configure(new + 1)?;
     cluster.ios(&format!("tls renew {new}"))?;
     cluster.ios(&format!("member reserve {new} --peer {}:{PEER_PORT}", spare.client.ip()))?;
-    spare.start(&join, &[])?;
+    cluster.start_spare(&mut spare, &join)?;
     add_member(cluster, new)?;
     cluster.ios(&format!("member remove {old}"))?;
     let code = cluster.await_exit(old)?;
@@ -61,7 +61,7 @@ pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
 
     let host = cluster.members.get(old).client.ip();
     cluster.ios(&format!("member reserve {old} --peer {host}:{PEER_PORT}"))?;
-    cluster.members.get_mut(old).start(&join, &[])?;
+    cluster.start_with(old, &join, &[])?;
     add_member(cluster, old)?;
     // `leader` only knows the original members. If it finds none, the new member may already have taken over.
     if cluster.members.leader().is_some() {

@@ -15,6 +15,7 @@ use crate::{
     report::{FaultRecord, Report, RunVerdict, check_history, format_seconds},
     soak::{FAULTS_PER_RUN, ResourceRecorder},
     test_cluster::TestCluster,
+    versions,
 };
 use iosdb::{
     exit::{CommandError, Exit},
@@ -64,7 +65,10 @@ pub fn run(global: &Global, chaos: &ChaosOptions) -> Result<Exit, CommandError> 
     };
     let began_at = cluster.now();
     let mut injections = Vec::new();
-    let injection_result = inject_faults(chaos, &mut cluster, &mut injections);
+    let mut injection_result = inject_faults(chaos, &mut cluster, &mut injections);
+    if injection_result.is_ok() && chaos.previous.is_some() {
+        injection_result = versions::finish_upgrade(&mut cluster);
+    }
     let report = finish_and_report(chaos, seed, cluster, began_at, injections, injection_result)?;
     report.print(global)?;
     if report.saved_directory.is_none() {
@@ -92,12 +96,15 @@ fn set_up(chaos: &ChaosOptions, seed: u64, root: &Path) -> Result<TestCluster, R
         let (members, relay, deployment) = Deployment::start(root, chaos, seed)?;
         (members, relay, Some(deployment))
     } else {
-        let (mut members, relay) = members::prepare(root, chaos.nodes, SETTINGS, seed)?;
+        let (mut members, relay) = members::prepare(&chaos.first_binary()?, root, chaos.nodes, SETTINGS, seed)?;
         members.start()?;
         (members, relay, None)
     };
     let mut cluster = TestCluster::new(chaos, members, relay, deployment, seed)?;
     cluster.await_first_leader()?;
+    if chaos.previous.is_some() {
+        versions::begin_at_previous_version(&mut cluster)?;
+    }
     if chaos.deployed {
         backups::start_load(&mut cluster)?;
     } else {
@@ -241,6 +248,7 @@ fn finish_and_report(
         locks_and_leases: locks_and_leases.counts(),
         linearizability,
         soak,
+        versions: cluster.versions.as_ref().map(|versions| versions.summary),
         verdict,
         saved_directory: chaos.dir.is_some().then(|| root.clone()),
     };
@@ -250,6 +258,9 @@ fn finish_and_report(
         if chaos.require_all { !ineffective.is_empty() } else { ineffective.len() == report.faults.len() };
     if report.verdict == RunVerdict::Ok && lacks_faults {
         report.verdict = RunVerdict::Incomplete(ineffective.join("; "));
+    }
+    if report.verdict == RunVerdict::Ok && report.versions.is_some_and(|versions| versions.mixed_recoveries == 0) {
+        report.verdict = RunVerdict::Unmixed;
     }
     if matches!(report.verdict, RunVerdict::Violation(_)) {
         report.saved_directory = Some(root.clone());

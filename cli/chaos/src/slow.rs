@@ -6,6 +6,7 @@ use iosdb::{
     TempDir,
     exit::{CommandError, Exit},
     output::print_line,
+    own_path,
 };
 use iosdb_core::Nanos;
 use iosdb_gateway::messages::etcdserverpb::{PutRequest, PutResponse};
@@ -36,7 +37,7 @@ fn check_case(nodes: u8, round_trip: Nanos, sync: Nanos) -> Result<(), CommandEr
     // A step also has a minimum duration, because a faster step would show that the delay has no effect.
     let allowed = round_trip + sync..=SLOW_STEP_MAX;
     let directory = TempDir::create(&std::env::temp_dir())?;
-    let (mut members, relay) = members::prepare(directory.path(), nodes, "", 0)?;
+    let (mut members, relay) = members::prepare(&own_path()?, directory.path(), nodes, "", 0)?;
     let disks =
         SlowDisks::prepare(directory.path(), members.ids()).map_err(|reason| CommandError::new(Exit::Error, reason))?;
     relay.delay(Nanos(round_trip.0 / 2));

@@ -8,6 +8,7 @@ use crate::{
     load::{Load, Observations},
     outcome::{FaultOutcome, RunError, system_error, violation},
     soak::{ResourceRecorder, SURVIVING_MEMBER},
+    versions::Versions,
 };
 use iosdb::{exit::CommandError, signals::stop_flag};
 use iosdb_core::{Index, Nanos, Revision, Time};
@@ -42,6 +43,8 @@ pub struct TestCluster {
     /// The network between the members.
     pub relay: Relay,
     pub deployment: Option<Deployment>,
+    /// Exists only with `--previous`.
+    pub versions: Option<Versions>,
     pub access: Access,
     pub load: Load,
     /// The results of the loads that have finished. Each restore finishes one load, because clients must then be
@@ -79,6 +82,7 @@ impl TestCluster {
             members,
             relay,
             deployment,
+            versions: options.previous.as_ref().map(|previous| Versions::new(previous, seed)).transpose()?,
             access,
             finished_loads: Vec::new(),
             clock_jumps: Vec::new(),
@@ -97,6 +101,10 @@ impl TestCluster {
 
     pub fn deployment(&mut self) -> &mut Deployment {
         self.deployment.as_mut().expect("the options allow this fault only with a deployment")
+    }
+
+    pub fn versions(&mut self) -> &mut Versions {
+        self.versions.as_mut().expect("the run has a previous binary")
     }
 
     /// Runs a command of the operator, as [`Deployment::ios`] does.
@@ -201,14 +209,25 @@ impl TestCluster {
         if self.members.leader() == Some(id) { format!("n{id}, the leader") } else { format!("n{id}") }
     }
 
-    /// Starts a member without extra environment variables.
     pub fn start(&mut self, id: u8) -> Result<(), RunError> {
-        Ok(self.members.get_mut(id).start(&[], &[])?)
+        self.start_with(id, &[], &[])
     }
 
-    /// Starts a member with these additional environment variables.
-    pub fn start_with_env(&mut self, id: u8, environment: &[(&'static str, OsString)]) -> Result<(), RunError> {
-        Ok(self.members.get_mut(id).start(&[], environment)?)
+    /// Starts a member with additional options and environment variables.
+    pub fn start_with(&mut self, id: u8, options: &[&str], environment: &[(&str, OsString)]) -> Result<(), RunError> {
+        let member = self.members.get_mut(id);
+        if let Some(versions) = &mut self.versions {
+            versions.choose_for(member);
+        }
+        Ok(member.start(options, environment)?)
+    }
+
+    /// Starts a process on the spare host.
+    pub fn start_spare(&mut self, spare: &mut MemberProcess, options: &[&str]) -> Result<(), RunError> {
+        if let Some(versions) = &mut self.versions {
+            versions.choose_for(spare);
+        }
+        Ok(spare.start(options, &[])?)
     }
 
     /// Sends a signal to a member. It is a violation if the member is not running.
@@ -269,6 +288,9 @@ impl TestCluster {
             self.require(RECOVERY_TIMEOUT, &condition, |cluster| cluster.has_recovered(id, target_index))?;
         }
         self.members.check().map_err(violation)?;
+        if let Some(versions) = &mut self.versions {
+            versions.record_recovery(self.members.members());
+        }
         if self.load.has_exited() { Err(system_error("continue", "a client thread has ended early")) } else { Ok(()) }
     }
 

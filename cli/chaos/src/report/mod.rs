@@ -1,6 +1,9 @@
 //! The report of a run, as text and as JSON.
 
-use crate::{load::OutcomeCounts, lock_rules::LockAndLeaseCounts, outcome::FaultOutcome, plan::Fault, soak::Summary};
+use crate::{
+    load::OutcomeCounts, lock_rules::LockAndLeaseCounts, outcome::FaultOutcome, plan::Fault, soak::Summary,
+    versions::VersionSummary,
+};
 use iosdb::{
     exit::CommandError,
     options::{Format, Global},
@@ -30,6 +33,8 @@ pub enum RunVerdict {
     Violation(String),
     /// All checks succeeded, but no fault had an effect, or `--require-all` was given and some fault had none.
     Incomplete(String),
+    /// All checks succeeded, but the two versions of `--previous` never ran together during the faults.
+    Unmixed,
     /// The user stopped the run early; all checks so far succeeded.
     Stopped,
 }
@@ -59,6 +64,7 @@ pub struct Report {
     /// The result of the linearizability check, as a sentence.
     pub linearizability: String,
     pub soak: Option<Summary>,
+    pub versions: Option<VersionSummary>,
     pub verdict: RunVerdict,
     /// The directory with data, logs and history; `None` if it was removed.
     pub saved_directory: Option<PathBuf>,
@@ -154,11 +160,15 @@ impl Report {
             self.watched_changes,
             self.linearizability,
         );
+        text.extend(self.versions.map(VersionSummary::to_text));
         text.extend(self.soak.iter().map(|soak| format!("\n{}", soak.to_text())));
         text += &match &self.verdict {
             RunVerdict::Ok => "verdict: ok\n".to_owned(),
             RunVerdict::Stopped => "verdict: stopped early; all checks so far have passed\n".to_owned(),
             RunVerdict::Incomplete(reason) => format!("verdict: faults without effect: {reason}\n"),
+            RunVerdict::Unmixed => "verdict: the two versions never ran together during the faults; run for longer, \
+                                    with faults that restart members\n"
+                .to_owned(),
             RunVerdict::Violation(reason) => format!("verdict: VIOLATION: {reason}\n"),
         };
         if let Some(saved_in) = &self.saved_directory {
@@ -176,6 +186,7 @@ impl Report {
             RunVerdict::Ok => ("ok", None),
             RunVerdict::Stopped => ("stopped", None),
             RunVerdict::Incomplete(reason) => ("toothless", Some(reason)),
+            RunVerdict::Unmixed => ("unmixed", None),
             RunVerdict::Violation(reason) => ("violation", Some(reason)),
         };
         json!({
@@ -198,6 +209,7 @@ impl Report {
             "leases": self.locks_and_leases.leases,
             "judged": self.linearizability,
             "soak": self.soak.as_ref().map(Summary::to_json),
+            "versions": self.versions.map(VersionSummary::to_json),
             "verdict": verdict,
             "why": reason,
             "kept_in": self.saved_directory,

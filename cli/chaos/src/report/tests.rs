@@ -29,6 +29,7 @@ fn example_report() -> Report {
         locks_and_leases: LockAndLeaseCounts { lock_holds: 80, rejected_writes: 70, leases: 60 },
         linearizability: "905 operations are linearizable, by revision".to_owned(),
         soak: None,
+        versions: None,
         verdict: RunVerdict::Ok,
         saved_directory: None,
     }

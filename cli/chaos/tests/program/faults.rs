@@ -5,8 +5,9 @@ use iosdb_checker::{
     check,
     history::{History, Outcome},
 };
+use iosdb_core::NEWEST_FEATURE_LEVEL;
 use serde_json::Value;
-use std::{fs, path::Path, process::Output};
+use std::{fs, os::unix::fs::symlink, path::Path, process::Output};
 
 fn run_chaos(arguments: &[&str], directory: &Path) -> Output {
     ios_chaos("--dir", Path::new(".")).arg(directory).args(arguments).output().unwrap()
@@ -59,6 +60,40 @@ fn a_run_in_which_no_fault_takes_effect_fails() {
     let output = run_chaos(&["--for", "1us", "--faults", "kill", "--json"], root.path());
     let report = parse_report(&output);
     assert_eq!((output.status.code(), &report["why"]), (Some(1), &"kill (not reached)".into()), "{report}");
+}
+
+/// Runs with a link to this binary in place of an older one. `cli/ios/compat/upgrade/run` builds a real one.
+fn run_with_previous(faults: &str) -> (Option<i32>, Value) {
+    let root = tempfile::tempdir().unwrap();
+    symlink(env!("CARGO_BIN_EXE_ios-chaos"), root.path().join("ios")).unwrap();
+    let arguments = format!("--previous ios --cycles 1 --seed 1 --faults {faults} --json --dir run");
+    let output = ios_chaos(&arguments, root.path()).output().unwrap();
+    (output.status.code(), parse_report(&output))
+}
+
+#[test]
+fn a_run_with_a_previous_binary_mixes_both_and_finishes_the_upgrade() {
+    let (code, report) = run_with_previous("kill-all");
+    let versions = &report["versions"];
+    assert_eq!((code, &versions["mixed_recoveries"]), (Some(0), &1.into()), "{report}");
+    assert_eq!(versions["previous_starts"].as_u64().unwrap() + versions["current_starts"].as_u64().unwrap(), 3);
+    assert_eq!(versions["last_level"], NEWEST_FEATURE_LEVEL);
+}
+
+#[test]
+fn a_run_that_never_mixes_the_versions_fails() {
+    let (code, report) = run_with_previous("reset");
+    assert_eq!((code, &report["verdict"]), (Some(1), &"unmixed".into()), "{report}");
+}
+
+#[test]
+fn a_previous_binary_that_cannot_run_is_rejected() {
+    let root = tempfile::tempdir().unwrap();
+    for (binary, reason) in [("missing", "cannot run that file"), (".", "not a file")] {
+        let output = ios_chaos(&format!("--previous {binary}"), root.path()).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && stderr.contains(reason), "{stderr}");
+    }
 }
 
 #[test]
