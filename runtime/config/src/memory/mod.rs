@@ -2,10 +2,9 @@
 //! its limit is derived from the memory that it is granted. The store gets the remaining balance.
 //! `docs/reference/configuration.md` has a table of the resulting limits.
 //!
-//! A store has two capacities. Below feature level 2, it has the one that version 1.0.0-rc.3 derives from the same
-//! budget, so that a rollback still fits. That version reserves room for every limit at once, and for a second copy of
-//! the state. From level 2 on, snapshots need only [a small reserve](capacity), and connections, buffers and watches
-//! share [one pool](ClientLimits::pool) with the data.
+//! The snapshots of the store need only [a small reserve](capacity), and connections, buffers and watches share
+//! [one pool](ClientLimits::pool) with the data. The snapshots of an embedded service, and those of the store at
+//! feature level 1, need memory for a second copy of the state. Those services have a smaller quota.
 
 mod account;
 mod capacity;
@@ -26,6 +25,8 @@ use iosdb_server::{ClientLimits, has_container_memory_limit, memory_limit};
 pub const MEMORY_MIN: u64 = 128 * MIB;
 /// A larger budget is capped at this value, so that no sum overflows.
 const MEMORY_MAX: u64 = 1 << 50;
+/// The smallest default quota of the store.
+const QUOTA_MIN: u64 = MIB;
 /// The fixed needs of the process. Stacks, fixed-size caches and snapshot blocks take 12 MiB. Hashing one password
 /// takes 20 MiB.
 const PROGRAM_BYTES: u64 = (12 + 20) * MIB;
@@ -82,10 +83,11 @@ demands! {
 }
 
 #[derive(Clone, Copy)]
-struct Budgets {
-    current: u64,
-    /// The budget that version 1.0.0-rc.3 has with the same settings. That version treats a container like a machine.
-    rollback: u64,
+struct Budget {
+    total: u64,
+    /// The part of `total` from which the shares are taken. A large container has more, because it needs less headroom
+    /// than a machine. All of that surplus goes to the store's data.
+    shared: u64,
 }
 
 /// The result of dividing a budget.
@@ -121,9 +123,9 @@ impl ClusterFile {
         machine_budget(limit)
     }
 
-    fn budgets(&self) -> Budgets {
-        let rollback = self.memory.map_or_else(|| machine_budget(memory_limit()), |bytes| bytes.min(MEMORY_MAX));
-        Budgets { current: self.memory_budget(), rollback }
+    fn budget(&self) -> Budget {
+        let total = self.memory_budget();
+        Budget { total, shared: if self.memory.is_some() { total } else { machine_budget(memory_limit()) } }
     }
 
     /// Divides `budget` so that a service with these `needs` has at least `quota`, if that is given.
@@ -204,41 +206,46 @@ impl ClusterFile {
         (most, needed.max((most / POOL_RESERVE_DIVISOR).min(POOL_RESERVE_MAX)))
     }
 
-    /// The largest quota at feature level 2, given the limits of all other uses. `undivided_bytes` is the part of the
-    /// budget that `division` does not cover.
-    fn upgraded_quota(&self, division: &Division, undivided_bytes: u64) -> u64 {
+    /// The largest quota of the store, given the limits of all other uses. `surplus_bytes` is the part of the budget
+    /// that `division` does not cover.
+    fn store_quota(&self, division: &Division, surplus_bytes: u64) -> u64 {
         let (pooled, reserved) = self.pool_bytes(&division.granted);
-        let bytes = division.service_bytes + undivided_bytes + pooled;
+        let bytes = division.service_bytes + surplus_bytes + pooled;
         SnapshotNeeds::Reserve.largest_quota(bytes.saturating_sub(reserved))
+    }
+
+    /// Returns the division for the store, and the largest quota that it allows. The other uses keep their default
+    /// shares, unless the operator's quota needs their memory.
+    fn divide_for_store(&self, budget: Budget) -> Result<(Division, u64), BudgetExceeded> {
+        if let Ok(division) = self.divide(budget.shared, SnapshotNeeds::Reserve, Some(QUOTA_MIN)) {
+            let quota = self.store_quota(&division, budget.total - budget.shared);
+            if self.max_state_bytes.is_none_or(|setting| setting <= quota) {
+                return Ok((division, quota));
+            }
+        }
+        let division = self.divide(budget.total, SnapshotNeeds::Reserve, self.max_state_bytes)?;
+        let quota = self.store_quota(&division, 0);
+        Ok((division, quota))
+    }
+
+    /// The largest quota of the store at feature level 1. A setting that leaves no memory for a second copy of the
+    /// state takes effect only at a higher level.
+    fn first_level_quota(&self, budget: Budget) -> u64 {
+        let divide = |quota| self.divide(budget.shared, SnapshotNeeds::SecondCopy, quota);
+        let division = divide(self.max_state_bytes.filter(|_| !self.is_quota_from_flag)).or_else(|_| divide(None));
+        division.map_or(0, |division| SnapshotNeeds::SecondCopy.largest_quota(division.service_bytes))
     }
 
     /// Divides the budget into limits for the store. Explicit settings are served first, and the defaults adapt to what
     /// is left.
     pub fn reservations(&self) -> Result<Reservations, BudgetExceeded> {
-        self.reservations_within(self.budgets())
+        self.reservations_within(self.budget())
     }
 
-    fn reservations_within(&self, budgets: Budgets) -> Result<Reservations, BudgetExceeded> {
-        let setting = self.max_state_bytes;
-        let rollback_division = |quota| self.divide(budgets.rollback, SnapshotNeeds::SecondCopy, quota);
-        let rollback_bytes = rollback_division(setting.filter(|_| !self.is_quota_from_flag))
-            .or_else(|_| rollback_division(None))
-            .map_or(0, |division| division.service_bytes);
-        // The other limits are the same at both levels. They shrink only if the operator's quota needs their memory.
-        let default_division = rollback_division(None).ok().map(|division| {
-            let quota = self.upgraded_quota(&division, budgets.current - budgets.rollback);
-            (division, quota)
-        });
-        let (division, quota) = match default_division {
-            Some((division, quota)) if Some(quota) >= setting => (division, quota),
-            _ => {
-                let division = self.divide(budgets.current, SnapshotNeeds::Reserve, setting)?;
-                let quota = self.upgraded_quota(&division, 0);
-                (division, quota)
-            }
-        };
-        let rollback_quota = SnapshotNeeds::SecondCopy.largest_quota(rollback_bytes).clamp(MIB, quota.max(MIB));
-        let mut reserved = self.limits_for(&division.granted, rollback_quota, Some(quota));
+    fn reservations_within(&self, budget: Budget) -> Result<Reservations, BudgetExceeded> {
+        let (division, quota) = self.divide_for_store(budget)?;
+        let first_level_quota = self.first_level_quota(budget).min(quota).max(QUOTA_MIN);
+        let mut reserved = self.limits_for(&division.granted, first_level_quota, Some(quota));
 
         let data_bytes = Capacity::service_bytes_for(quota) + snapshot_reserve(quota);
         let (_, pool_reserve) = self.pool_bytes(&division.granted);
@@ -252,7 +259,7 @@ impl ClusterFile {
 
     /// Like [`ClusterFile::reservations`], for a service whose snapshots hold a whole copy of its state.
     pub fn reservations_for_copies(&self) -> Result<Reservations, BudgetExceeded> {
-        let division = self.divide(self.budgets().rollback, SnapshotNeeds::SecondCopy, self.max_state_bytes)?;
+        let division = self.divide(self.budget().shared, SnapshotNeeds::SecondCopy, self.max_state_bytes)?;
         let quota = SnapshotNeeds::SecondCopy.largest_quota(division.service_bytes);
         let mut reserved = self.limits_for(&division.granted, quota, None);
         reserved.options.memory_bytes_max = 2 * Capacity::memory_for(quota);
@@ -326,7 +333,7 @@ mod tests {
     fn in_container(mebibytes: u64) -> Reservations {
         let file = ClusterFile::parse("ios.toml", &crate::single_member_file()).unwrap();
         let limit = mebibytes * MIB;
-        file.reservations_within(Budgets { current: container_budget(limit), rollback: machine_budget(limit) }).unwrap()
+        file.reservations_within(Budget { total: container_budget(limit), shared: machine_budget(limit) }).unwrap()
     }
 
     #[test]
@@ -374,10 +381,16 @@ mod tests {
         }
     }
 
+    /// A full cluster would otherwise reject writes after a rolling upgrade.
     #[test]
-    fn below_level_2_the_quota_is_that_of_the_first_release() {
-        let quota = |mebibytes| in_container(mebibytes).options.capacity.unwrap().quota_bytes / MIB;
-        assert_eq!([256, 2048, 8192, 32_768].map(quota), [26, 349, 1593, 7952]);
+    fn no_quota_is_lower_than_in_the_previous_release() {
+        for (container, previous_first_level, previous) in
+            [(256, 26, 62), (512, 73, 176), (2048, 349, 862), (6144, 1137, 3074), (32_768, 7952, 18_739)]
+        {
+            let Reservations { options, store, .. } = in_container(container);
+            assert!(options.capacity.unwrap().quota_bytes >= previous_first_level * MIB, "{container} MiB");
+            assert!(store.quota_bytes >= previous * MIB, "{container} MiB");
+        }
     }
 
     #[test]

@@ -189,7 +189,7 @@ impl Flags {
 /// lines set one. In Ios the buffers for large requests reduce the quota, so the limit rises only as far as leaves half
 /// of the quota.
 fn raise_request_limit(file: &mut ClusterFile, wanted: usize) {
-    // The quota of level 1 decides, so that the limit and that quota are the same as with version 1.0.0-rc.3.
+    // The quota of feature level 1 is the smaller one, so it decides. The limit is then safe at every level.
     let quota = |file: &ClusterFile| {
         let capacity = file.reservations().ok().and_then(|reserved| reserved.options.capacity);
         capacity.map_or(0, |capacity| capacity.quota_bytes)
