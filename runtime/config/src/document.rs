@@ -4,7 +4,7 @@
 
 use super::{
     members::check_member,
-    settings::{SETTINGS, Setting, SettingsBuilder, env_var_name, in_section, removed_setting_error, sections},
+    settings::{SETTINGS, Setting, SettingsBuilder, in_section, sections},
 };
 use crate::spelling::closest_name;
 use toml::{
@@ -116,13 +116,6 @@ impl<'t> Document<'t> {
         let table = table.map_or(Some(&empty), |table| table.get_ref().as_table());
         let table =
             table.ok_or_else(|| self.error_at(table_line, format!("{section} must be a table: [{section}]")))?;
-        for (key, _) in table.iter() {
-            if let Some(message) =
-                removed_setting_error(|old_section, old_key| old_section == section && old_key == key.get_ref())
-            {
-                return Err(self.error_at(Some(self.line_of(key.span().start)), message));
-            }
-        }
         let keys: Vec<_> = in_section(section).map(|setting| setting.key).collect();
         self.check_keys(table, &keys, |key| format!("unknown key \"{key}\" in [{section}]"))?;
         for setting @ &Setting { section, key, .. } in in_section(section) {
@@ -175,11 +168,8 @@ impl<'t> Document<'t> {
 
     fn check_variables(&self) -> Result<(), ConfigError> {
         for (name, _) in self.variables {
-            let unknown = || variable_hint(name).map(|hint| format!("unknown variable; {hint}"));
-            if let Some(message) =
-                removed_setting_error(|section, key| env_var_name(section, key) == *name).or_else(unknown)
-            {
-                return Err(self.error_from(&Origin::Variable(name.clone()), message));
+            if let Some(hint) = variable_hint(name) {
+                return Err(self.error_from(&Origin::Variable(name.clone()), format!("unknown variable; {hint}")));
             }
         }
         Ok(())

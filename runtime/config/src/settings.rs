@@ -26,7 +26,7 @@ pub(super) struct SettingsBuilder {
 pub(super) struct Setting {
     pub section: &'static str,
     pub key: &'static str,
-    /// Whether a minor version may change or remove the setting. All others are promised for the whole of 1.x.
+    /// Whether any release may change or remove the setting. All others keep their names and meanings.
     pub is_advanced: bool,
     #[cfg(test)]
     pub description: &'static str,
@@ -308,20 +308,6 @@ settings! {
     advanced persistence: choice(&[("none", Persistence::None)]) => file.persistence;
 }
 
-/// The section and key of each setting that no longer exists, and what Ios does instead.
-const REMOVED_SETTINGS: &[(&str, &str, &str)] = &[
-    ("cluster", "index_exclusivity", "a new leader uses every free index"),
-    ("cluster", "implicit_commit", "every proposal carries the commit index"),
-    ("journal", "persistence", "the log is synced with fdatasync, unless [unsafe] turns syncs off"),
-    ("unsafe", "forget", "every member keeps a journal"),
-];
-
-/// The error for a removed setting, if `is_set` holds for its section and key.
-pub(super) fn removed_setting_error(is_set: impl Fn(&str, &str) -> bool) -> Option<String> {
-    let (section, key, instead) = REMOVED_SETTINGS.iter().find(|(section, key, _)| is_set(section, key))?;
-    Some(format!("{key} in [{section}] no longer exists: {instead}. Remove this setting"))
-}
-
 /// The environment variable for a key of a section.
 pub(super) fn env_var_name(section: &str, key: &str) -> String {
     format!("IOS_{section}_{key}").to_uppercase()
@@ -377,8 +363,6 @@ pub enum InvalidChange {
     Syntax,
     #[error("{0} cannot be changed while the cluster runs; only these settings can: {keys}", keys = changeable_keys())]
     Unchangeable(String),
-    #[error("{0}")]
-    Removed(String),
     /// The text says which values the setting takes.
     #[error("{0}")]
     Value(String),
@@ -392,8 +376,7 @@ pub fn parse_change(text: &str) -> Result<Change, InvalidChange> {
     let Some((setting, change)) =
         SETTINGS.iter().filter(|setting| setting.key == key).find_map(|setting| Some((setting, setting.change?)))
     else {
-        let message = removed_setting_error(|section, old_key| section == "cluster" && old_key == key);
-        return Err(message.map_or_else(|| InvalidChange::Unchangeable(key.to_owned()), InvalidChange::Removed));
+        return Err(InvalidChange::Unchangeable(key.to_owned()));
     };
     setting.set_text(&mut builder, value.trim()).map(|()| change(&builder)).map_err(InvalidChange::Value)
 }

@@ -213,35 +213,13 @@ fn unsynced_writes_need_the_unsafe_section() {
     check_with_members(
         "[journal]\npersistence = \"none\"",
         expect![[
-            r#"ios.toml:2: persistence in [journal] no longer exists: the log is synced with fdatasync, unless [unsafe] turns syncs off. Remove this setting"#
+            r#"ios.toml:2: unknown key "persistence" in [journal]; known here: segment_bytes, segment_records, seal, seal_idle"#
         ]],
     );
     check_with_members(
         "[unsafe]\npersistence = \"odsync\"",
         expect![[r#"ios.toml:2: persistence in [unsafe] must be "none": "odsync" is unknown"#]],
     );
-}
-
-#[test]
-fn removed_settings_are_rejected_in_files_variables_and_changes() {
-    for (section, key, value) in [
-        ("journal", "persistence", "\"odsync\""),
-        ("journal", "persistence", "\"direct\""),
-        ("unsafe", "forget", "true"),
-        ("cluster", "index_exclusivity", "true"),
-        ("cluster", "implicit_commit", "false"),
-    ] {
-        let reason = format!("{key} in [{section}] no longer exists: ");
-        let error = ClusterFile::parse("ios.toml", &format!("[{section}]\n{key} = {value}{MEMBERS}")).unwrap_err();
-        assert!(error.to_string().starts_with(&format!("ios.toml:2: {reason}")), "{error}");
-        let name = format!("IOS_{section}_{key}").to_uppercase();
-        let error = ClusterFile::parse_with("ios.toml", MEMBERS, &[(name.clone(), value.to_owned())]).unwrap_err();
-        assert!(error.to_string().starts_with(&format!("{name}: {reason}")), "{error}");
-        if section == "cluster" {
-            let error = parse_change(&format!("{key}={value}")).unwrap_err();
-            assert!(error.to_string().starts_with(&reason), "{error}");
-        }
-    }
 }
 
 #[test]

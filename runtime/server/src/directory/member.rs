@@ -53,8 +53,8 @@ impl MemberDirectory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(unusable_error(data, "read data directory"))?,
         };
-        // Detect the layout of earlier versions. Another program that shares the directory may use the same names, so
-        // only a valid identity or the files of a journal count.
+        // Data at the top level must not be mistaken for an empty directory. Another program that shares the directory
+        // may use the same names, so only a valid identity or the files of a journal count.
         let has_identity =
             data.join(IDENTITY).is_file() && top.read(IDENTITY).is_ok_and(|bytes| identity_of(&bytes).is_ok());
         if has_identity || has_journal(&top).unwrap_or(false) {

@@ -90,8 +90,8 @@ pub enum DirectoryError {
     )]
     Mixed(PathBuf),
     #[error(
-        "data directory {0} has the layout of an earlier version of Ios. {advice}",
-        advice = migration_instructions(.0)
+        "data directory {0} has the layout of an earlier version of Ios, which this version cannot open. Save its keys \
+         with `ios export` of that version, and load them into a new cluster with `ios import`"
     )]
     OldLayout(PathBuf),
     #[error(
@@ -118,23 +118,6 @@ pub enum DirectoryError {
         operation: &'static str,
         error: io::Error,
     },
-}
-
-/// Instructions for migrating a data directory that has the layout of an earlier version.
-fn migration_instructions(data: &Path) -> String {
-    if data.join("DISPLACED").exists() || !fs::read(data.join(IDENTITY)).is_ok_and(|image| identity_of(&image).is_ok())
-    {
-        return "Save its keys with `ios export` of that version. Then move the directory away, and use `ios import`"
-            .to_owned();
-    }
-    let names = [GENESIS, SPACE, EVENTS, LOG, SNAPSHOTS, IDENTITY].into_iter().filter(|name| data.join(name).exists());
-    let unblock = if data.join(member::MEMBER).is_file() { "rm member && " } else { "" };
-    format!(
-        "With that version stopped, move its files:\n  (cd '{}' && {unblock}mkdir -p member/ios && \
-         chown -R --reference=identity member && mv {} member/ios/)",
-        data.display().to_string().replace('\'', r"'\''"),
-        Vec::from_iter(names).join(" ")
-    )
 }
 
 /// A hint on how to resolve an error at `path`, if there is one.
