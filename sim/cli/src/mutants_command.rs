@@ -24,7 +24,7 @@ pub struct MutantsArgs {
     #[arg(long, conflicts_with = "keep")]
     refinement: bool,
     /// Run no campaigns: check that each regression scenario in `scenarios/` fails with its bug, and passes without it
-    #[arg(long, alias = "witnesses", conflicts_with_all = ["check", "refinement", "campaigns"])]
+    #[arg(long, conflicts_with_all = ["check", "refinement", "campaigns"])]
     regressions: bool,
     /// Replace each regression scenario that fails this check: search for a failure with the bug on, and shrink it
     #[arg(long, requires = "regressions")]

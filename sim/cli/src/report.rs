@@ -192,7 +192,6 @@ pub struct Summary {
     /// Failed runs, sorted by seed.
     pub violations: Vec<ViolationRecord>,
     /// The seeds whose history the checker could not decide.
-    #[serde(default)]
     pub undecided_seeds: BTreeSet<u64>,
     /// Counts by name: every [`Counter`], `sent_KIND` for the messages of each kind, `check_ORACLE` for the checks by
     /// each oracle, and `runs_check_ORACLE` for the runs in which that oracle checked something. The oracle
@@ -201,10 +200,8 @@ pub struct Summary {
     pub counters: BTreeMap<String, u64>,
     /// The number of runs that reached each [`iosdb_sim::internals::coverage::CoveragePoint`], by its name. Also the
     /// number of runs in which two features occurred together, under the key `FIRST+SECOND`.
-    #[serde(default)]
     pub marks: BTreeMap<String, u64>,
     /// Histograms of the times of failovers, in hundredths of an election timeout.
-    #[serde(default)]
     pub failovers: FailoverTimes,
     /// The range of seeds, as `A..B`.
     pub seeds: String,
@@ -302,11 +299,6 @@ impl Summary {
                 format!("{name} is not a report of a sweep: {error}. `sim --seeds A..B --json` prints one")
             }
         })?;
-        if value.get("digest").is_some() && value.get("clusters").is_some() && value.get("build").is_none() {
-            return Err(format!(
-                "{name} is a report of an earlier version, which does not say what it covers. Run that sweep again"
-            ));
-        }
         let has_plausible_counts = ["clusters", "events", "operations", "counters", "marks", "failovers"]
             .iter()
             .all(|key| sum_of_counts(&value[key]) <= COUNT_MAX);

@@ -215,14 +215,11 @@ fn a_truncated_foreign_or_inconsistent_report_is_rejected() {
         changed[key] = value;
         changed.to_string()
     };
-    let mut old = report.clone();
-    old.as_object_mut().unwrap().remove("build");
     for (text, expected) in [
         (report.to_string()[..900].to_string(), "bad is empty or truncated"),
         ("seeds 0..2: 2 clusters".into(), "bad is not a report of a sweep"),
         (r#"{"verdict":"ok","seed":1}"#.into(), "bad is not a report of a sweep"),
         (format!("{report}\n{report}"), "bad is not a report of a sweep: trailing characters"),
-        (old.to_string(), "bad is a report of an earlier version"),
         (with("clusters", json!(1)), "it covers 2 seeds, but has the results of 1"),
         (with("shard", json!("0/0")), "\"0/0\" is not a shard"),
         (with("seeds", json!("2..0")), "\"2..0\" is not a range of seeds"),

@@ -106,23 +106,6 @@ impl MessageKind {
     ];
 }
 
-/// Former names of messages and events, each with its current name. Scenario files in the repository use the former
-/// names, so the parser still accepts them.
-const FORMER_NAMES: [(&str, &str); 7] = [
-    ("Canvass", "PreVote"),
-    ("CanvassReply", "PreVoteReply"),
-    ("Assign", "Delegate"),
-    ("Barrier", "HighWaterAsk"),
-    ("canvasses", "starts-pre-vote"),
-    ("assigns", "proposes"),
-    ("passes-barrier", "confirms-quorum-read"),
-];
-
-/// The current name of a message or event.
-pub fn current_name(name: &str) -> &str {
-    FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, current)| current)
-}
-
 /// The fields of a message that triggers and overrides match, and that random choices about the message hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MessageFields {

@@ -5,7 +5,7 @@ use super::{
     ClientId, Condition, Expect, FORMAT_VERSION, Line, Liveness, NodeSelector, Refinement, Scenario, Trigger,
     check::{self, Location},
     directives::DIRECTIVES,
-    event::{EventKind, MessageKind, current_name},
+    event::{EventKind, MessageKind},
     faults,
     fields::{Percent, Record, Value},
     hints::hint_for_guess,
@@ -302,10 +302,6 @@ pub(crate) fn unknown_token<'a>(
     name: &str,
     known: impl IntoIterator<Item = &'a str> + Clone,
 ) -> String {
-    // These settings were removed. The most similar name would be a setting with another meaning, so none is suggested.
-    if ["implicit_commit", "index_exclusivity"].contains(&name) {
-        return format!("the setting \"{name}\" no longer exists; remove it");
-    }
     let lowercase = name.to_lowercase();
     let distances = known
         .clone()
@@ -371,35 +367,9 @@ fn read_coverage_points(rest: &mut Tokens<'_>) -> Result<Vec<(String, u64)>, Str
         let (name, count) = token.split_once('=').unwrap_or((token, "1"));
         let count = count.parse().ok().filter(|count| *count > 0);
         let count = count.ok_or_else(|| format!("{token}: expected a count of at least 1"))?;
-        goals.push((current_variant_name(name), count));
+        goals.push((name.to_string(), count));
     }
     Ok(goals)
-}
-
-/// Translates the former name of a variant in a `reaches` line, so that existing scenario files stay valid.
-fn current_variant_name(name: &str) -> String {
-    let Some((enum_name, variant)) = name.split_once("::") else {
-        return name.to_string();
-    };
-    let enum_name = match enum_name {
-        "Answer" => "CommandReply",
-        "ClaimKind" => "LockRequestKind",
-        "LinkRefusal" => "LinkRejection",
-        "Refusal" => "Rejection",
-        "Verb" => "StoreCommand",
-        other => other,
-    };
-    let variant = match (enum_name, variant) {
-        ("Admin" | "ClientResponse", "Roster") => "Membership",
-        ("Admin" | "ClientResponse", "Survey") => "ClusterQuery",
-        ("Body", "AskOffer") => "RequestOffer",
-        ("ClientResponse" | "ForwardOutcome", "Refused") => "Rejected",
-        ("Ignored", "Unasked") => "Unsolicited",
-        ("PeerMessage", "ChangeAnswer") => "ChangeReply",
-        ("Quarantine", "Displaced") => "ClusterConflict",
-        (_, other) => other,
-    };
-    format!("{enum_name}::{variant}")
 }
 
 /// Parses a seed, which is decimal, or hexadecimal with the prefix `0x`.
@@ -447,7 +417,7 @@ fn read_trigger(before: bool, rest: &mut Tokens<'_>) -> Result<Trigger, String> 
         "receives" => EventKind::Receives(kind(rest.next("a kind of message")?)?),
         name => {
             let names = || ["sends", "receives"].into_iter().chain(EventKind::NAMES.iter().map(|(_, name)| *name));
-            let found = EventKind::NAMES.iter().find(|(_, known)| *known == current_name(name));
+            let found = EventKind::NAMES.iter().find(|(_, known)| *known == name);
             found.ok_or_else(|| unknown_token("event", name, names().collect::<Vec<_>>()))?.0
         }
     };
@@ -490,7 +460,7 @@ pub(crate) fn node(text: &str) -> Result<NodeId, String> {
 
 pub(super) fn kind(text: &str) -> Result<MessageKind, String> {
     let names = MessageKind::NAMES.iter();
-    let found = names.clone().find(|(_, name)| *name == current_name(text));
+    let found = names.clone().find(|(_, name)| *name == text);
     found.map(|(kind, _)| *kind).ok_or_else(|| unknown_token("kind of message", text, names.map(|(_, name)| *name)))
 }
 

@@ -152,34 +152,6 @@ fn gap_of_repeated_fault_defaults_to_its_duration() {
 }
 
 #[test]
-fn former_names_of_variants_are_translated_to_coverage_goals() {
-    let goals: Vec<String> = crate::coverage::all().map(|(name, _)| name).collect();
-    for (former, current) in [
-        ("Answer::Swapped", "CommandReply::Swapped"),
-        ("ClaimKind::Election", "LockRequestKind::Election"),
-        ("LinkRefusal::OldCopy", "LinkRejection::OldCopy"),
-        ("Refusal::Overloaded", "Rejection::Overloaded"),
-        ("Verb::Cas", "StoreCommand::Cas"),
-        ("Admin::Survey", "Admin::ClusterQuery"),
-        ("ClientResponse::Survey", "ClientResponse::ClusterQuery"),
-        ("Body::AskOffer", "Body::RequestOffer"),
-        ("ClientResponse::Refused", "ClientResponse::Rejected"),
-        ("ForwardOutcome::Refused", "ForwardOutcome::Rejected"),
-        ("Ignored::Unasked", "Ignored::Unsolicited"),
-        ("PeerMessage::ChangeAnswer", "PeerMessage::ChangeReply"),
-        ("Quarantine::Displaced", "Quarantine::ClusterConflict"),
-        // These names have not changed.
-        ("PeerMessage::Refused", "PeerMessage::Refused"),
-        ("two_leaders", "two_leaders"),
-    ] {
-        let scenario: Scenario = format!("reaches {former}=2").parse().unwrap();
-        assert_eq!(scenario.reaches, [(current.to_string(), 2)], "{former}");
-        assert_eq!(format!("reaches {current}=2").parse(), Ok(scenario));
-        assert!(goals.iter().any(|goal| goal == current), "{current} is not a coverage goal");
-    }
-}
-
-#[test]
 fn whitespace_comments_and_explicit_defaults_are_ignored() {
     let verbose = "\n# A story.\nios-scenario 1 # the first\n\n  expect ok\ncluster nodes=3   quorum=majority # three\n\
                    seed 0x10\n\
@@ -203,11 +175,6 @@ fn misspelt_words_are_rejected_with_their_line_and_a_suggestion() {
     assert_rejected("seed 1\nclutser nodes=3", "line 3: unknown directive \"clutser\"; did you mean \"cluster\"?");
     assert_rejected("cluster nodse=3", "line 2: unknown key \"nodse\"; did you mean \"nodes\"?");
     assert_rejected("cluster application=none", "line 2: unknown key \"application\"; see docs/reference/scenarios.md");
-    for key in ["implicit_commit", "index_exclusivity"] {
-        let error = format!("line 2: the setting \"{key}\" no longer exists; remove it");
-        assert_rejected(&format!("cluster {key}=on"), &error);
-        assert_rejected(&format!("at 1ms change leader {key}=off"), &error);
-    }
     assert_rejected("at 1ms crahs n1 power", "line 2: unknown action \"crahs\"; did you mean \"crash\"?");
     assert_rejected("at 1ms crash n1 pwoer", "line 2: unknown kind of crash \"pwoer\"; did you mean \"power\"?");
     assert_rejected("when n1 sneds Prepare crash n1 power", "line 2: unknown event \"sneds\"; did you mean \"sends\"?");
