@@ -2,8 +2,8 @@
 //!
 //! A compaction is an ordinary write, so all members compact at the same point of the log. Thus members with different
 //! budgets still have the same results and the same state hash. Every member may propose a compaction, so the member
-//! with the smallest budget or quota decides how much history is kept. Older versions apply such a write too, so the
-//! rules of this module need no feature level.
+//! with the smallest budget or quota decides how much history is kept. For the same reason, the rules of this module
+//! can change without a new feature level.
 
 use crate::status::MemberStatus;
 use iosdb_core::{Capacity, Nanos, Revision, Time};

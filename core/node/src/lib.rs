@@ -63,7 +63,7 @@ pub use configuration::{
     address::{ZONE_MAX, check_zone},
     binary::{BinaryInfo, MemberBinaries, Versions},
     capacity::{Capacities, Capacity},
-    feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, SYNTHETIC_FEATURE_LEVEL},
+    feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, PREVIOUS_FEATURE_LEVEL, SYNTHETIC_FEATURE_LEVEL},
     layout::{Delays, Layout, LossImpact, Progress, Survival},
     membership::{Addresses, ChangeProgress, Edit, EditError, Membership, MembershipEntry, Setting},
     role::{ConfiguredRole, Placement},

@@ -56,7 +56,7 @@ const LAST_CHUNK: u8 = 0xf1;
 const END: u8 = 0xf2;
 const VERSION: u8 = 0xf3;
 /// In a `VERSION` record, this number says that the binary which wrote the snapshot has a higher version than the
-/// cluster. Ios 1.0.0-rc.3 ignores such a record, whereas it would reject a record of a new kind.
+/// cluster.
 const NEWER_BINARY: u32 = 0;
 
 /// Runs a function, and returns `None` if it panics. Only `std` can do that.

@@ -193,10 +193,8 @@ fn check_listeners(
     requirement: &str,
     is_secure: fn(&ListenerReport) -> bool,
 ) -> Verdict {
-    let listeners = match listeners {
-        None => return Verdict::Unknown("the member has not reported its listeners; see `ios doctor`".to_owned()),
-        Some([]) => return Verdict::Unknown("the member is too old to report its listeners; upgrade it".to_owned()),
-        Some(listeners) => listeners,
+    let Some(listeners @ [_, ..]) = listeners else {
+        return Verdict::Unknown("the member has not reported its listeners; see `ios doctor`".to_owned());
     };
     let insecure = listeners.iter().filter(|listener| listener.kind == kind && !is_secure(listener));
     let addresses = addresses_of(insecure);

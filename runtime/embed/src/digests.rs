@@ -2,7 +2,7 @@
 //!
 //! The file is only evidence, and no part of the state. A digest names the commands that led to its state, so an old
 //! file never causes a false alarm. A file that is missing or torn is ignored, which skips one check. That is why it is
-//! overwritten in place and synced lazily. Version 1.0.0-rc.3 ignores the file.
+//! overwritten in place and synced lazily.
 //!
 //! After a crash, a member may reach the state of the stored digest only with the help of its peers. Until then it
 //! keeps the file, because a changed binary would otherwise replace the evidence against itself. Its own digests are

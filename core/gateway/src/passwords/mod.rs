@@ -66,7 +66,7 @@ const OVERLOADED: Error = error::TOO_MANY_REQUESTS.with_limit(Limit::Overload);
 
 /// Returns the cost of a bcrypt hash, and the hash in the standard form of 60 characters, which is the only form that
 /// the `bcrypt` crate reads. Clients can store any hash as `hashedPassword`, and these other forms must keep working:
-/// - Ios 1.0.0-rc.3 accepted repeated `$` signs, and a cost that does not have two digits.
+/// - Hashes that Ios 1.0.0-rc.3 has stored may have repeated `$` signs, or a cost that does not have two digits.
 /// - etcd ignores any text after the checksum, such as the newline that `htpasswd` prints.
 pub fn parse_bcrypt_hash(hash: &str) -> Option<(u32, String)> {
     let mut fields = hash.split('$').filter(|field| !field.is_empty());

@@ -22,22 +22,22 @@
 //!   binaries refuse to open a marked directory
 //!   ([`Journal::require_feature_level`](crate::journal::Journal::require_feature_level)).
 
-/// The feature level of version 1.0.0-rc.3, and of an empty log.
+/// The feature level of an empty log, and of the data that version 1.0.0-rc.3 has stored.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The feature level that adds the [start entry](crate::backup::StartEntry) with a number.
 pub const SHORT_REVISIONS_FEATURE_LEVEL: u32 = 2;
 /// The feature level that adds [reordered snapshots](crate::service::Costs::reorder_snapshot), and with them the
 /// [larger capacity](crate::Options::upgraded_capacity).
 pub const LARGE_CAPACITY_FEATURE_LEVEL: u32 = 2;
-/// The feature level of the binaries that can read a [digest](crate::message::StateDigest). Digests are not logged, so
-/// two such binaries exchange them whatever the level of their cluster is.
-pub const DIGESTS_FEATURE_LEVEL: u32 = 2;
 /// The feature level that adds the [start entry](crate::backup::StartEntry) that names its level.
 pub const NAMED_START_FEATURE_LEVEL: u32 = 3;
 /// The feature level from which a service gets [seeds for its ids](crate::service::Watchable::seed_ids).
 pub const ID_SEEDS_FEATURE_LEVEL: u32 = 3;
 /// The feature level from which a service learns [how much log time it has lost](crate::service::Timed::on_time_lost).
 pub const LOST_TIME_FEATURE_LEVEL: u32 = 3;
+/// The highest feature level of the previous release. A member accepts no link from an older binary, whatever the level
+/// of its cluster is.
+pub const PREVIOUS_FEATURE_LEVEL: u32 = 2;
 /// The highest feature level that this binary supports.
 pub const NEWEST_FEATURE_LEVEL: u32 = 3;
 /// A feature level that adds nothing. The simulator gives a node this level in its [`Options`](crate::Options) to

@@ -19,8 +19,9 @@ const YIELD_PERIOD: Nanos = Nanos::secs(24 * 3600);
 
 /// A driver keeps two copies, and replaces each atomically.
 ///
-/// The encoding of the fields up to `peer_tls` is frozen. Later fields follow them as a list of tagged values, which
-/// version 1.0.0-rc.3 ignores. That version drops them when it rewrites the file, so each must have a safe default.
+/// The encoding of the fields up to `peer_tls` is frozen. Later fields follow them as a list of tagged values. A file
+/// of version 1.0.0-rc.3 has no such list, and a binary drops the tags that it does not know when it rewrites the file.
+/// So each of these fields must have a safe default.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Metadata {
     /// The [encoded](Configuration::encode) first configuration.
@@ -366,14 +367,10 @@ mod tests {
     }
 
     #[test]
-    fn the_frozen_format_is_read_and_remains_readable() {
+    fn a_file_without_tagged_fields_is_read() {
         let without_added_fields = Metadata { was_forced: true, ..Metadata::default() };
         let old_body = postcard::to_vec(&without_added_fields).unwrap();
         let old_file = [&crc32fast::hash(&old_body).to_le_bytes()[..], &old_body].concat();
-        assert_eq!(Metadata::decode(&old_file).as_ref(), Some(&without_added_fields));
-
-        // Version 1.0.0-rc.3 decodes the body in this way.
-        let new_file = metadata_with_all_added_fields().encode();
-        assert_eq!(postcard::from_bytes(&new_file[4..]), Ok(without_added_fields));
+        assert_eq!(Metadata::decode(&old_file), Some(without_added_fields));
     }
 }

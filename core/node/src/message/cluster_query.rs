@@ -62,6 +62,6 @@ pub enum ClusterQueryMessage {
     /// the sender's clock.
     Ping(Time),
     Pong(Time),
-    /// Sent in place of `Handshake` to a peer that [accepts details](Handshake::accepts_details).
+    /// Sent in place of `Handshake` if the handshake has [details](Handshake::details).
     DetailedHandshake(Box<Handshake>, Box<HandshakeDetails>),
 }

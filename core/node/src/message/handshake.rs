@@ -24,18 +24,18 @@ pub struct Handshake {
     /// The last index in the sender's log.
     pub last: Index,
     /// The members whose committed logs differ from that of the sender. The sender's own id has another meaning: see
-    /// [`Handshake::accepts_details`].
+    /// [`Handshake::into_greeting`].
     pub forks: NodeSet,
     /// The voter that the sender's cluster expects at the receiver's address. After a takeover, its [`DataDirectoryId`]
     /// is zero.
     pub expected: Option<(NodeId, DataDirectoryId, Addresses)>,
-    /// `None` if either end of the connection runs version 1.0.0-rc.3, and in a dialer's first message. The details are
-    /// encoded separately, because the encoding of the other fields is frozen.
+    /// `None` in a dialer's first message, and from a member that is taking over. The details are encoded separately,
+    /// because the encoding of the other fields is frozen.
     #[serde(skip)]
     pub details: Option<Box<HandshakeDetails>>,
 }
 
-/// The fields that were added to the [`Handshake`] after version 1.0.0-rc.3.
+/// The part of a [`Handshake`] to which fields can be added.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HandshakeDetails {
     /// Whether the sender is still reading its data directory. It then knows neither its leader nor its revision, and
@@ -163,28 +163,11 @@ impl Handshake {
             && self.details.as_ref().is_none_or(|details| details.are_valid())
     }
 
-    /// Whether the sender can read [`HandshakeDetails`]. The frozen encoding has no spare field, so the sender says
-    /// that by listing itself in `forks`. A log cannot differ from itself, so version 1.0.0-rc.3 never does that.
-    pub fn accepts_details(&self) -> bool {
-        self.node.0 < NodeId::LIMIT && self.forks.contains(self.node)
-    }
-
-    /// This handshake as the first message of a dialer, which does not know the version of the other end yet.
+    /// This handshake as the first message of a dialer. The dialer lists itself in `forks`, because 1.0.0-rc.4 sends
+    /// its details only to such a caller. That is unambiguous, since a log cannot differ from itself.
     #[must_use]
     pub fn into_greeting(self) -> Self {
         Self { forks: self.forks.with(self.node), details: None, ..self }
-    }
-
-    /// This handshake as the response to `caller`. A starting member sends no response to a caller that cannot read
-    /// details, because that caller would try to use the connection as a link.
-    pub fn into_response_to(self, caller: &Handshake) -> Option<Self> {
-        if caller.accepts_details() {
-            Some(self)
-        } else if self.is_starting() {
-            None
-        } else {
-            Some(Self { details: None, ..self })
-        }
     }
 
     pub fn is_starting(&self) -> bool {

@@ -272,7 +272,7 @@ pub enum PeerMessage<P = Batch> {
         /// The sender's longest recent sync; `None` if its disk has failed.
         sync: Option<Nanos>,
     },
-    /// A digest of a follower's state, for its leader. Version 1.0.0-rc.3 cannot read this message, and never gets it.
+    /// A digest of a follower's state, for its leader.
     StateDigest(Box<StateDigest>),
     /// The leader's digest of a state for which the receiver has reported another one. The receiver must stop.
     DigestDiffers(Box<StateDigest>),

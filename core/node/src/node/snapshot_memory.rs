@@ -8,9 +8,9 @@
 //! the execution of batches waits for the snapshot's next block. So a snapshot finishes under any load, and it never
 //! changes what is compacted.
 //!
-//! Version 1.0.0-rc.3 cannot read a reordered snapshot. So only the snapshot of a state at feature level 2 is
-//! reordered. A member that installs such a snapshot marks its data directory with that level. Below that level, the
-//! capacity leaves room for a whole second copy.
+//! The snapshots of feature level 1 have their keys in order. So only the snapshot of a state at a higher level is
+//! reordered. A member that installs such a snapshot marks its data directory with that level. At level 1, the capacity
+//! leaves room for a whole second copy.
 //!
 //! # Receiving a snapshot
 //! 1. The blocks are written to a new file. As long as both states fit into memory, the new state is restored from the

@@ -108,7 +108,7 @@ pub struct Options {
     /// How much replicated state fits into this member. `None` puts no limit on the cluster.
     pub capacity: Option<Capacity>,
     /// The capacity from [feature level 2](crate::configuration::feature_level) on. It may be too large for a second
-    /// copy of the state, which version 1.0.0-rc.3 needs. If it is set, a new cluster starts at that level.
+    /// copy of the state, which the snapshots of level 1 need. If it is set, a new cluster starts above level 1.
     pub upgraded_capacity: Option<Capacity>,
     /// The cluster does not limit its data to the capacity of a learner, nor to that of a voter that is [left
     /// out](Capacity::is_left_out). So such a member stops once its state and history take more than this many
@@ -312,7 +312,7 @@ impl Options {
             ("scrub_pause", self.scrub_pause <= Nanos::secs(3600), "must be at most an hour"),
             (
                 "level",
-                (feature_level::FIRST_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(&self.level),
+                (feature_level::PREVIOUS_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(&self.level),
                 "must be a known level",
             ),
             ("limits", self.limits.are_valid(), "each limit must be from 1 to its default value"),

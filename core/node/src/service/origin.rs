@@ -30,8 +30,8 @@ pub const LONG_REVISION_MIN: u64 = 100_000_000_000_000;
 pub enum RevisionClock {
     /// 80,000 ticks per second since the beginning of 2025. Its readings stay below [`LONG_REVISION_MIN`].
     Short,
-    /// Microseconds since 1970, which have 16 digits. Version 1.0.0-rc.3 has only this clock. Its results must never
-    /// change, because start entries without a number are executed with it.
+    /// Microseconds since 1970, which have 16 digits. Its results must never change, because the start entries that
+    /// version 1.0.0-rc.3 has logged have no number, and are executed with it.
     Long,
 }
 

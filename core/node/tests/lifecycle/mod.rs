@@ -286,18 +286,16 @@ fn a_quarantined_member_resumes_once_its_cluster_has_abandoned_the_takeover() {
 }
 
 #[test]
-fn only_a_caller_that_announces_support_gets_details() {
+fn a_response_has_details_and_a_greeting_requests_them_from_the_previous_release() {
     let (cluster, IncomingHandshake { metadata, other, .. }) = cluster_and_handshake(3);
     let gate = Gate::new(metadata);
     let node = cluster.node(N0).unwrap();
-    assert_eq!(gate.respond(node, &other).unwrap().details, None);
-    let response = gate.respond(node, &other.clone().into_greeting()).unwrap();
+    let response = gate.respond(node, &other);
     assert!(response.details.is_some());
-    assert_eq!(Handshake::from_message(&response.clone().into_message()), Some(response.clone()));
+    assert_eq!(Handshake::from_message(&response.clone().into_message()), Some(response));
 
-    let mut starting = response;
-    details_of(&mut starting).is_starting = true;
-    assert_eq!(starting.into_response_to(&other), None);
+    let greeting = gate.greet_member(node, other.node);
+    assert!(greeting.forks.contains(N0) && greeting.details.is_none());
 }
 
 #[test]

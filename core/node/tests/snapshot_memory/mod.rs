@@ -2,9 +2,9 @@
 
 use iosdb_core::{
     Capacity, Configuration, ConfigurationSpec, DiskAction, DiskError, DiskResult, FIRST_FEATURE_LEVEL, FileId, Input,
-    Limits, NEWEST_FEATURE_LEVEL, Nanos, NodeEvent, NodeId, NodeStep, OpenError, Options, Output, RamCluster,
-    StepObserver,
-    message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection},
+    Limits, NEWEST_FEATURE_LEVEL, Nanos, NodeEvent, NodeId, NodeStep, OpenError, Options, Output,
+    PREVIOUS_FEATURE_LEVEL, RamCluster, StepObserver,
+    message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage, ReadMode, Rejection},
     service::{Costs, Machine, Restorer},
 };
 use iosdb_store::{Operation, Store, encode_list};
@@ -26,6 +26,7 @@ type Cluster = RamCluster<Store, Events>;
 struct Events {
     dropped_states: usize,
     snapshots_of_n0: usize,
+    hello_of_n2: Option<Hello>,
 }
 
 impl StepObserver for Events {
@@ -34,6 +35,9 @@ impl StepObserver for Events {
             match output {
                 Output::Event(NodeEvent::StateDropped { .. }) => self.dropped_states += 1,
                 Output::Event(NodeEvent::SnapshotTaken { .. }) if step.node == N0 => self.snapshots_of_n0 += 1,
+                Output::Send { message: PeerMessage::Hello(hello), .. } if step.node == N2 => {
+                    self.hello_of_n2 = Some(Hello::clone(hello));
+                }
                 _ => {}
             }
         }
@@ -57,9 +61,9 @@ fn options() -> Options {
     }
 }
 
-/// The options of version 1.0.0-rc.3.
-fn old_options() -> Options {
-    Options { level: FIRST_FEATURE_LEVEL, upgraded_capacity: None, ..options() }
+/// Options with which a new cluster stays at the first feature level.
+fn first_level_options() -> Options {
+    Options { upgraded_capacity: None, ..options() }
 }
 
 fn formatted(options: Options) -> Cluster {
@@ -127,33 +131,44 @@ fn a_new_cluster_starts_with_the_larger_capacity_and_locks_the_old_version_out()
     let membership = cluster.node(N2).unwrap().membership();
     assert_eq!((membership.level, membership.in_force.epoch.0), (NEWEST_FEATURE_LEVEL, 0));
     cluster.stop(N2);
-    cluster.options = old_options();
+    cluster.options.level = PREVIOUS_FEATURE_LEVEL;
     assert_eq!(cluster.start(N2), Err(OpenError::FeatureLevel(NEWEST_FEATURE_LEVEL)));
 }
 
 #[test]
 fn a_new_cluster_starts_at_the_level_of_its_oldest_binary() {
-    let level = NEWEST_FEATURE_LEVEL - 1;
-    let cluster = &mut started(Options { level, ..options() });
-    assert!(cluster.nodes().all(|node| node.membership().level == level));
-    cluster.stop(N2);
-    assert_eq!(cluster.start(N2), Ok(()));
-}
-
-#[test]
-fn a_new_cluster_with_one_old_member_stays_at_the_first_level() {
-    let cluster = &mut formatted(old_options());
+    let cluster = &mut formatted(Options { level: PREVIOUS_FEATURE_LEVEL, ..options() });
     cluster.start(N2).unwrap();
     cluster.options = options();
     [N0, N1].into_iter().for_each(|id| cluster.start(id).unwrap());
     cluster.run_for(Nanos::secs(2));
-    assert_eq!(quotas(cluster), [SERVICE_BYTES / 2; 3]);
-    assert!(cluster.nodes().all(|node| node.membership().level == FIRST_FEATURE_LEVEL));
+    assert_eq!(quotas(cluster), [SERVICE_BYTES; 3]);
+    assert!(cluster.nodes().all(|node| node.membership().level == PREVIOUS_FEATURE_LEVEL));
+
+    cluster.stop(N0);
+    cluster.options.level = PREVIOUS_FEATURE_LEVEL;
+    assert_eq!(cluster.start(N0), Ok(()));
+}
+
+#[test]
+fn a_binary_older_than_the_previous_release_gets_no_link_even_at_the_first_level() {
+    let cluster = &mut started(first_level_options());
+    assert_eq!(cluster.node(N0).unwrap().membership().level, FIRST_FEATURE_LEVEL);
+    let hello = cluster.observer.hello_of_n2.clone().unwrap();
+    // The real `Hello` of N2 must not arrive.
+    cluster.queues_hellos = true;
+    for (level, is_linked) in [(PREVIOUS_FEATURE_LEVEL, true), (PREVIOUS_FEATURE_LEVEL - 1, false)] {
+        let hello = Hello { feature_levels: (FIRST_FEATURE_LEVEL, level), ..hello.clone() };
+        cluster.step(N0, Input::Link { peer: N2, up: false });
+        cluster.step(N0, Input::Link { peer: N2, up: true });
+        cluster.step(N0, Input::Peer { from: N2, message: PeerMessage::Hello(Box::new(hello)) });
+        assert_eq!(cluster.node(N0).unwrap().is_linked(N2), is_linked, "level {level}");
+    }
 }
 
 #[test]
 fn an_existing_cluster_gets_the_larger_capacity_only_when_its_level_is_raised() {
-    let cluster = &mut started(old_options());
+    let cluster = &mut started(first_level_options());
     cluster.options = options();
     for id in [N2, N1, N0] {
         cluster.stop(id);
@@ -240,7 +255,7 @@ fn writes_wait_for_a_snapshot_that_cannot_keep_up() {
 #[test]
 fn below_level_2_a_snapshot_stays_in_the_order_that_the_old_version_reads() {
     let snapshot_with = |puts_per_block: Option<usize>| {
-        let cluster = &mut full(Options { capacity: capacity(SERVICE_BYTES), ..old_options() });
+        let cluster = &mut full(Options { capacity: capacity(SERVICE_BYTES), ..first_level_options() });
         if let Some(puts_per_block) = puts_per_block {
             overwrite_during_snapshot(cluster, puts_per_block);
         } else {

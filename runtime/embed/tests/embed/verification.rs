@@ -340,9 +340,8 @@ fn a_load_that_does_not_restore_the_saved_state_is_noticed_unless_verification_i
     assert_eq!(site.start::<Users>(0, Start::Restart).unwrap().query(()).unwrap(), 1);
 }
 
-/// The other binary would close the link.
 #[test]
-fn a_leader_of_the_previous_release_gets_no_digest() {
+fn followers_send_their_digest_and_repeat_it_after_two_seconds() {
     struct DigestCount(usize);
     impl StepObserver for DigestCount {
         fn observe(&mut self, step: &NodeStep<'_>) {
@@ -351,20 +350,14 @@ fn a_leader_of_the_previous_release_gets_no_digest() {
             self.0 += step.outputs.iter().filter(is_digest).count();
         }
     }
-    // Two followers send their digest, and repeat it after two seconds.
-    for (leader_level, digests) in [(1, 0), (2, 4)] {
-        let spec = ConfigurationSpec { members: [0, 1, 2].map(NodeId).into(), ..Default::default() };
-        let configuration = Configuration::new(spec).unwrap();
-        let mut cluster: RamCluster<_, _> =
-            RamCluster::formatted(configuration, Options::default(), Typed::<Meter>::default(), DigestCount(0));
-        for (id, level) in [(0, leader_level), (1, 2), (2, 2)] {
-            cluster.options.level = level;
-            cluster.start(NodeId(id)).unwrap();
-        }
-        assert!(cluster.elect(NodeId(0)));
-        cluster.run_for(Nanos::secs(3));
-        assert_eq!(cluster.observer.0, digests);
-    }
+    let spec = ConfigurationSpec { members: [0, 1, 2].map(NodeId).into(), ..Default::default() };
+    let configuration = Configuration::new(spec).unwrap();
+    let mut cluster: RamCluster<_, _> =
+        RamCluster::formatted(configuration, Options::default(), Typed::<Meter>::default(), DigestCount(0));
+    cluster.start_all();
+    assert!(cluster.elect(NodeId(0)));
+    cluster.run_for(Nanos::secs(3));
+    assert_eq!(cluster.observer.0, 4);
 }
 
 /// Any value as the state of a service.

@@ -60,7 +60,7 @@ impl<S: Service> HandshakePolicy for (&mut Gate, &Node<S>) {
 
     fn respond(&self, caller: &Handshake) -> Option<Handshake> {
         let (gate, node) = self;
-        gate.respond(node, caller)
+        Some(gate.respond(node, caller))
     }
 
     fn follow_up(&self, response: &Handshake) -> Option<Handshake> {

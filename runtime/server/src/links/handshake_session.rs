@@ -44,8 +44,8 @@ impl HandshakePolicy for HandshakeLog {
         self.own.clone().map(Handshake::into_greeting)
     }
 
-    fn respond(&self, caller: &Handshake) -> Option<Handshake> {
-        self.own.clone()?.into_response_to(caller)
+    fn respond(&self, _: &Handshake) -> Option<Handshake> {
+        self.own.clone()
     }
 
     fn receive(&mut self, Contact { other, dialed, certifies }: Contact<'_>) -> bool {

@@ -194,7 +194,7 @@ pub struct Cluster {
     /// Whether that restore leaves out the leases and their keys, as `ios restore --drop-leases` does.
     pub drops_leases: bool,
     /// Whether the run includes a rolling upgrade: at each start, a member runs either the next release, which
-    /// supports [`iosdb_core::SYNTHETIC_FEATURE_LEVEL`], or this one if its data directory allows that.
+    /// supports [`iosdb_core::SYNTHETIC_FEATURE_LEVEL`], or the oldest one that its data directory allows.
     pub upgrades: bool,
     /// Whether members know the time of day. Their wall clocks differ from each other, and may jump. Changes then have
     /// times and authors.

@@ -245,7 +245,7 @@ impl World {
         true
     }
 
-    /// Opens a node. In a scenario with upgrades, the node may run an older binary, chosen at random. If the data
+    /// Opens a node. In a scenario with upgrades, the node may run the previous release, chosen at random. If the data
     /// directory needs a newer binary, the simulated operator installs it. Returns the node and the result of recovery.
     fn open_from_disk(
         &mut self,
@@ -271,15 +271,17 @@ impl World {
                 true => self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key),
                 false => old_service.is_some(),
             });
+        // The previous release also runs clusters that were created at the first feature level. Such a cluster results
+        // if its first leader has no upgraded capacity yet.
+        let keeps_first_level = is_older && process.incarnation == 1;
         process.max_feature_level =
-            if is_older { iosdb_core::FIRST_FEATURE_LEVEL } else { iosdb_core::SYNTHETIC_FEATURE_LEVEL };
+            if is_older { iosdb_core::PREVIOUS_FEATURE_LEVEL } else { iosdb_core::SYNTHETIC_FEATURE_LEVEL };
         let mut recovered = None;
         loop {
             let mut config = config.clone();
             config.options.level = process.max_feature_level;
             config.options.capacity = capacity;
-            config.options.upgraded_capacity =
-                upgraded_capacity.filter(|_| process.max_feature_level > iosdb_core::FIRST_FEATURE_LEVEL);
+            config.options.upgraded_capacity = upgraded_capacity.filter(|_| !keeps_first_level);
             config.options.has_syncs = has_syncs;
             config.options.replace_after = process.new_disk.as_mut().map(|new_disk| new_disk.begin_wait(now));
             let service = old_service

@@ -39,8 +39,7 @@ pub enum Recover {
         #[arg(long, value_name = "CLUSTER", value_parser = parse_cluster_id)]
         abandon: Option<ClusterId>,
         /// The highest revision that the abandoned cluster has reported, so that this cluster continues above it.
-        /// Needed only if that revision has 16 digits (as after a takeover with version 1.0.0-rc.3), or if the takeover
-        /// ran on a machine whose clock was ahead
+        /// Needed only if that revision has 16 digits, or if the takeover ran on a machine whose clock was ahead
         #[arg(long, requires = "abandon")]
         revision: Option<u64>,
     },

@@ -273,9 +273,8 @@ fn abandon(global: &Global, data: &Path, cluster: ClusterId, reported: Revision)
 fn print_consequences_of_abandonment() {
     print_notice(
         "the other cluster is abandoned with its writes as soon as this member is part of a quorum. This cluster \
-         then raises its revision above the other cluster's revisions, so that fencing tokens keep growing (this \
-         needs members that are newer than 1.0.0-rc.3).\nrestart the clients, because earlier revisions can no \
-         longer be read or watched",
+         then raises its revision above the other cluster's revisions, so that fencing tokens keep growing.\n\
+         restart the clients, because earlier revisions can no longer be read or watched",
     );
     print_notice(
         "stop the members of the other cluster now, and give them empty data directories. If that cluster was \

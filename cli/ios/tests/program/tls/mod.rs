@@ -106,7 +106,7 @@ impl Protocol {
 /// The protocol between members, for a peer that claims this id.
 fn peer_protocol(id: u8) -> Protocol {
     let hello = Hello {
-        feature_levels: (1, 1),
+        feature_levels: (1, 2),
         node: NodeId(id),
         directory_id: DataDirectoryId(1),
         incarnation: Incarnation(1),

@@ -66,7 +66,7 @@ impl Gate {
     }
 
     /// The response to a caller, whether it is admitted or not.
-    pub fn respond<S: Service>(&self, node: &Node<S>, caller: &Handshake) -> Option<Handshake> {
+    pub fn respond<S: Service>(&self, node: &Node<S>, caller: &Handshake) -> Handshake {
         let own = self.handshake(node, &|_, addresses| addresses.shares_peer_with(&caller.addresses));
         let is_same_cluster = own.cluster == caller.cluster;
         let details = HandshakeDetails {
@@ -75,16 +75,13 @@ impl Gate {
             former_peers: if is_same_cluster { self.metadata.former_peers.clone() } else { Vec::new() },
             abandonments: self.metadata.abandonments.clone(),
         };
-        Handshake { details: Some(Box::new(details)), ..own }.into_response_to(caller)
+        Handshake { details: Some(Box::new(details)), ..own }
     }
 
     /// A second handshake, which the dialer sends before its `Hello`. A greeting has no details, so the other end would
     /// otherwise not learn of an abandoned takeover before it counts the dialer's vote.
     pub fn follow_up<S: Service>(&self, node: &Node<S>, response: &Handshake) -> Option<Handshake> {
-        if response.details.is_none() || self.metadata.abandonments.is_empty() {
-            return None;
-        }
-        self.respond(node, &response.clone().into_greeting())
+        (!self.metadata.abandonments.is_empty()).then(|| self.respond(node, response))
     }
 
     fn handshake<S: Service>(&self, node: &Node<S>, is_receiver: &dyn Fn(NodeId, &Addresses) -> bool) -> Handshake {

@@ -267,7 +267,7 @@ impl Gate {
         if let Some(Quarantine::TakenOver(cause)) = &metadata.quarantine
             && cause.cluster.is_some_and(|cluster| metadata.is_dismissed(cluster))
         {
-            // Version 1.0.0-rc.3 reads only this field, so it keeps the decision in effect after a rollback.
+            // The check for a conflict with an older cluster reads only this field.
             metadata.dismissed = cause.cluster;
             metadata.quarantine = None;
         }

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, StartEntry, Timestamp},
     caller::Caller,
-    configuration::feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL},
+    configuration::feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, PREVIOUS_FEATURE_LEVEL},
     ids::{ConnectionId, Epoch, Index, Sequence, SessionId},
     interface::NodeEvent,
     message::Rejection,
@@ -276,7 +276,7 @@ impl Replica {
     /// support that. Returns whether the window has to wait for that entry.
     pub fn schedule_first_level_raise(&mut self) -> bool {
         let level = self.common_feature_level();
-        let is_due = self.member.log().history().feature_level() == FIRST_FEATURE_LEVEL && level > FIRST_FEATURE_LEVEL;
+        let is_due = self.member.log().history().feature_level() == FIRST_FEATURE_LEVEL;
         if is_due && let Some(leader) = self.member.paxos.leader_mut() {
             leader.start_batch = Some(Batch::start_of_new_cluster(level));
         }
@@ -287,7 +287,7 @@ impl Replica {
     fn common_feature_level(&self) -> u32 {
         let members = self.member.paxos.configuration().quorums().members();
         let is_supported = |level: &u32| self.member.member_below_feature_level(members, *level).is_none();
-        (FIRST_FEATURE_LEVEL..=NEWEST_FEATURE_LEVEL).rfind(is_supported).unwrap_or(FIRST_FEATURE_LEVEL)
+        (PREVIOUS_FEATURE_LEVEL..=NEWEST_FEATURE_LEVEL).rfind(is_supported).unwrap_or(PREVIOUS_FEATURE_LEVEL)
     }
 
     /// Whether the recovered range is committed. In a restored cluster, the start batch must be committed too.

@@ -25,9 +25,7 @@
 //! is rejected. Without an echo, the newcomer gets the link. If it runs on the same data directory, the earlier process
 //! is superseded, so this member never counts the votes of both.
 //!
-//! A rejected newcomer first gets this member's `Hello`, because it believes only a voter that it has accepted. Version
-//! 1.0.0-rc.3 sends no `Hello` after a challenge. A clone that meets only peers of that version does not retire, but it
-//! gets no link, and so cannot vote, for as long as its original responds.
+//! A rejected newcomer first gets this member's `Hello`, because it believes only a voter that it has accepted.
 
 use super::{PeerEvidence, links::reason_to_reject};
 use crate::{

@@ -32,14 +32,13 @@
 //! compares the newest one for which it has a digest of its own. It also keeps the next digest that each follower will
 //! reach, however far that follower is behind.
 //!
-//! A digest changes neither the log nor the state hash. So a binary without digests can be a member at the same time,
+//! A digest changes neither the log nor the state hash. So a member that computes no digests can run beside the others,
 //! and is merely not compared. The only effect of a digest is that a member stops, which is as safe as a crash. A
 //! member stops only if it holds two different digests of one revision, one of them its own. So a lost, repeated or
 //! late message, or one from a deposed leader, cannot stop a member of a cluster in which all states are equal.
 
 use super::PeerEvidence;
 use crate::{
-    configuration::feature_level::DIGESTS_FEATURE_LEVEL,
     ids::{Index, NodeId, Revision},
     interface::{Fault, Ignored, NodeEvent},
     message::{PeerMessage, StateDigest},
@@ -272,7 +271,7 @@ impl Replica {
         }
         let repeat_interval = self.member.timeout().times(REPEAT_TIMEOUTS);
         let is_sent = digests.sent.is_some_and(|(to, at)| to == leader && context.now.since(at) < repeat_interval);
-        if !is_sent && !self.member.links.is_below_feature_level(leader, DIGESTS_FEATURE_LEVEL) {
+        if !is_sent {
             digests.sent = Some((leader, context.now));
             let count = mem::take(&mut digests.unsent_count).max(1);
             for digest in digests.own.range(digests.own.len() - count..) {

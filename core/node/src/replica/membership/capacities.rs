@@ -27,9 +27,9 @@ impl Replica {
         self.member.options.capacity
     }
 
-    /// Switches to [`Options::upgraded_capacity`](crate::Options::upgraded_capacity) once older versions can no longer
-    /// open this member's data directory. If `is_running`, tells the other members. A member that misses the message
-    /// keeps the smaller capacity in mind, which is safe, until the link is established again.
+    /// Switches to [`Options::upgraded_capacity`](crate::Options::upgraded_capacity) once this member's data directory
+    /// has the feature level for it. If `is_running`, tells the other members. A member that misses the message keeps
+    /// the smaller capacity in mind, which is safe, until the link is established again.
     #[inline]
     pub(crate) fn upgrade_capacity(&mut self, context: &mut StepContext, is_running: bool) {
         let is_upgraded = context.journal.feature_level() >= LARGE_CAPACITY_FEATURE_LEVEL;

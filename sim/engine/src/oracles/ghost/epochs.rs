@@ -5,8 +5,8 @@
 use super::{PropertyViolation, quorum::Quorums};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Batch, Change, Configuration, ConfigurationSpec, DataDirectoryId, Digest, Epoch, FIRST_FEATURE_LEVEL, Index, Lease,
-    NEWEST_FEATURE_LEVEL,
+    Batch, Change, Configuration, ConfigurationSpec, DataDirectoryId, Digest, Epoch, Index, Lease,
+    NEWEST_FEATURE_LEVEL, PREVIOUS_FEATURE_LEVEL,
 };
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -65,7 +65,7 @@ impl Epochs {
     /// Whether this batch has a timestamp. No-ops, changes and the start entry of a new cluster have none.
     pub fn has_timestamp(&self, digest: Digest) -> bool {
         static UNTIMED: LazyLock<Vec<Digest>> = LazyLock::new(|| {
-            let starts = (FIRST_FEATURE_LEVEL..=NEWEST_FEATURE_LEVEL).map(Batch::start_of_new_cluster);
+            let starts = (PREVIOUS_FEATURE_LEVEL..=NEWEST_FEATURE_LEVEL).map(Batch::start_of_new_cluster);
             starts.chain([Batch::noop()]).map(|batch| batch.digest()).collect()
         });
         !UNTIMED.contains(&digest) && !self.is_change(digest)

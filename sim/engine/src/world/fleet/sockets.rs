@@ -301,7 +301,7 @@ impl World {
         let decision = self.with_gate(machine_id, |gate, node| {
             let verdict = gate.decide(node, unix_time, contact);
             gate.apply(node, unix_time, contact, &verdict);
-            let reply = if target.is_some() { gate.follow_up(node, other) } else { gate.respond(node, other) };
+            let reply = if target.is_some() { gate.follow_up(node, other) } else { Some(gate.respond(node, other)) };
             (verdict.may_link, reply)
         });
         // The second handshake of an admitted caller gets no response.
@@ -311,7 +311,7 @@ impl World {
         let (may_link, reply) = decision.unwrap_or_else(|| {
             let start = &mut self.driver(machine_id).start;
             start.handshakes.insert(from, other.clone());
-            (false, start.own_handshake().and_then(|own| own.into_response_to(other)))
+            (false, start.own_handshake())
         });
         let now = self.now();
         let keeps_connection = match target {

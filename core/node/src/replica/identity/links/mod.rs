@@ -66,7 +66,8 @@ pub(super) fn reason_to_reject(
     hello: &Hello,
 ) -> Option<LinkRejection> {
     // The journal records the feature level of a configuration change as soon as this member accepts that change.
-    let level_min = context.journal.feature_level().max(member.log().history().feature_level());
+    let cluster_level = context.journal.feature_level().max(member.log().history().feature_level());
+    let level_min = cluster_level.max(feature_level::PREVIOUS_FEATURE_LEVEL);
     let requirements = (level_min, member.paxos.epoch(), context.now - member.options.heartbeat);
     member.links.link_rejection(from, hello, requirements).or_else(|| check_sender_lineage(context, hello))
 }

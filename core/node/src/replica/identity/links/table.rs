@@ -371,8 +371,8 @@ impl Links {
 
     /// The reason to reject `hello`, if there is one.
     ///
-    /// `level_min` is the feature level of the cluster, and `epoch` the current epoch. Another disk may take over a
-    /// member's link only if the voting disk has been disconnected since `absent_since` or earlier.
+    /// `level_min` is the feature level that a peer must support, and `epoch` the current epoch. Another disk may take
+    /// over a member's link only if the voting disk has been disconnected since `absent_since` or earlier.
     pub(super) fn link_rejection(
         &self,
         from: NodeId,
