@@ -14,7 +14,7 @@ use flate2::{Compression, CrcReader, CrcWriter, write::GzEncoder};
 use iosdb_admin::backup::{KeptBackup, Occupant, install};
 use iosdb_server::GuardedPath;
 use iosdb_store::files::backup::Head;
-use rustix::fs::{FlockOperation, OFlags, flock};
+use rustix::fs::OFlags;
 use std::{
     collections::BTreeMap,
     fs::{self, File, Metadata},
@@ -286,7 +286,7 @@ impl Sink {
                     TemporaryPath::create(name.into(), create).map_err(io_error("make", path))?;
                 // The lock protects the file from `remove_abandoned`. A file system without locks is harmless:
                 // `remove_abandoned` then cannot lock the file either, and removes nothing.
-                if let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
+                if let Err(error) = file.try_lock() {
                     tracing::debug!(%error, "the unfinished backup is not locked");
                 }
                 (Ok(file), path.as_path(), Some(temporary_file))

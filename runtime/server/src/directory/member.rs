@@ -7,7 +7,7 @@ use super::{
     retry_on_shortage, unusable_error,
 };
 use iosdb_core::{journal::identity_of, lifecycle::Metadata};
-use rustix::fs::{FlockOperation, Mode, OFlags};
+use rustix::fs::{Mode, OFlags};
 use std::{
     fs::File,
     io::{self, Write},
@@ -148,7 +148,7 @@ impl MemberDirectory {
                 Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => path.open(OFlags::RDONLY),
                 result => result,
             })?;
-        lock_file(&self.data, &lock, FlockOperation::NonBlockingLockExclusive, timeout)?;
+        lock_file(&self.data, &lock, File::try_lock, timeout)?;
         // The pid is purely informational. The file is emptied first, so that a failed write leaves no stale pid.
         if lock.set_len(0).and_then(|()| writeln!(&lock, "{}", std::process::id())).is_err() {
             tracing::debug!("cannot write the pid to the lock file");
@@ -168,7 +168,7 @@ impl MemberDirectory {
         if self.directory_handle.contains(LOCK)? {
             let lock =
                 self.lock.insert(self.directory_handle.with_entry("open", LOCK, |path| path.open(OFlags::RDONLY))?);
-            lock_file(&self.data, lock, FlockOperation::NonBlockingLockShared, super::LOCK_TIMEOUT)?;
+            lock_file(&self.data, lock, File::try_lock_shared, super::LOCK_TIMEOUT)?;
         }
         Ok(self)
     }

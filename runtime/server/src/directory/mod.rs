@@ -39,11 +39,11 @@ use iosdb_core::{
 };
 use iosdb_net::clock::unix_ns;
 use rustix::{
-    fs::{Access, AtFlags, CWD, FlockOperation, OFlags, accessat, flock},
+    fs::{Access, AtFlags, CWD, OFlags, accessat},
     io::Errno,
 };
 use std::{
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io::{self, Read},
     os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
@@ -343,17 +343,23 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
 /// Locks `lock`, the lock file of the directory at `path`. If another process holds the lock, tries for at most
 /// `timeout`.
 #[expect(clippy::disallowed_methods, reason = "at startup, sleeping delays no other work and no deadline")]
-fn lock_file(path: &Path, mut lock: &File, mode: FlockOperation, timeout: Duration) -> Result<(), DirectoryError> {
+fn lock_file(
+    path: &Path,
+    mut lock: &File,
+    try_lock: fn(&File) -> Result<(), TryLockError>,
+    timeout: Duration,
+) -> Result<(), DirectoryError> {
     const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
     let mut remaining = timeout;
     loop {
-        match flock(lock, mode) {
-            Err(Errno::WOULDBLOCK) if !remaining.is_zero() => {
+        match try_lock(lock) {
+            Ok(()) => return Ok(()),
+            Err(TryLockError::WouldBlock) if !remaining.is_zero() => {
                 thread::sleep(LOCK_POLL_INTERVAL);
                 remaining = remaining.saturating_sub(LOCK_POLL_INTERVAL);
             }
-            Err(Errno::WOULDBLOCK) => break,
-            result => return result.map_err(|error| unusable_error(path, "lock")(error.into())),
+            Err(TryLockError::WouldBlock) => break,
+            Err(TryLockError::Error(error)) => return Err(unusable_error(path, "lock")(error)),
         }
     }
     let mut text = String::new();
