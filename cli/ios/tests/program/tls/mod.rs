@@ -66,7 +66,7 @@ fn issue_certificate(cluster: &Cluster, ca: &str, name: &str, id: usize, change:
     let directory = cluster.root.path().join("tls");
     let ca_key =
         KeyPair::from_pem(&fs::read_to_string(directory.join(format!("authority/{ca}.key"))).unwrap()).unwrap();
-    let suffix: String = ca_key.public_key_raw().iter().rev().take(6).map(|byte| format!("{byte:02x}")).collect();
+    let suffix = hex::encode(Vec::from_iter(ca_key.public_key_raw().iter().copied().rev().take(6)));
     let named = |name: String| {
         let mut params = CertificateParams::new([cluster.addresses[id].to_string()]).unwrap();
         params.distinguished_name = DistinguishedName::new();
