@@ -114,12 +114,13 @@ pub fn own_command() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use iosdb_net::child::{self, Purpose};
 
     #[test]
     fn a_shell_reads_a_quoted_argument_unchanged() {
         for argument in ["", "a b", "it's", "\"$HOME\" `id` !1", "a\\", "~", "{a,b}", "*", "two\nlines", "日本"] {
             let script = format!("printf '[%s]' {}", quoted(argument));
-            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            let output = child::command("sh", Purpose::Helper).args(["-c", &script]).output().unwrap();
             assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("[{argument}]"), "{script}");
         }
     }
