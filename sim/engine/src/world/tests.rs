@@ -49,6 +49,22 @@ fn a_scenario_fails_if_its_workload_is_not_registered() {
 }
 
 #[test]
+fn runs_with_upgrades_have_clusters_of_every_feature_level() {
+    let scenario: Scenario =
+        "cluster upgrades=on upgraded_capacities=on\nworkload ops=1\nliveness off\nrun 500ms".parse().unwrap();
+    let mut levels = std::collections::BTreeSet::new();
+    for seed in 0..32 {
+        let mut world = World::default();
+        assert_eq!(world.run(&Scenario { seed, ..scenario.clone() }).violation, None);
+        levels.insert(world.processes[0].node.as_ref().unwrap().membership().level);
+    }
+    assert!(
+        levels.iter().copied().eq(iosdb_core::FIRST_FEATURE_LEVEL..=iosdb_core::NEWEST_FEATURE_LEVEL),
+        "{levels:?}"
+    );
+}
+
+#[test]
 fn reused_world_is_deterministic() {
     let text = "workload ops=10 watches=1 lockers=1 random_clients=1 archive=100ms\n\
                 at 200ms crash leader power for=50ms\nrun 400ms";
