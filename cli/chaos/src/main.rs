@@ -60,6 +60,7 @@ mod costly_tls;
 mod full;
 mod slow;
 mod steps;
+mod upgrade;
 mod versions;
 
 use arguments::ChaosOptions;

@@ -15,7 +15,7 @@ use crate::{
     report::{FaultRecord, Report, RunVerdict, check_history, format_seconds},
     soak::{FAULTS_PER_RUN, ResourceRecorder},
     test_cluster::TestCluster,
-    versions,
+    upgrade,
 };
 use iosdb::{
     exit::{CommandError, Exit},
@@ -67,7 +67,7 @@ pub fn run(global: &Global, chaos: &ChaosOptions) -> Result<Exit, CommandError> 
     let mut injections = Vec::new();
     let mut injection_result = inject_faults(chaos, &mut cluster, &mut injections);
     if injection_result.is_ok() && chaos.previous.is_some() {
-        injection_result = versions::finish_upgrade(&mut cluster);
+        injection_result = upgrade::finish_upgrade(&mut cluster);
     }
     let report = finish_and_report(chaos, seed, cluster, began_at, injections, injection_result)?;
     report.print(global)?;
@@ -103,7 +103,7 @@ fn set_up(chaos: &ChaosOptions, seed: u64, root: &Path) -> Result<TestCluster, R
     let mut cluster = TestCluster::new(chaos, members, relay, deployment, seed)?;
     cluster.await_first_leader()?;
     if chaos.previous.is_some() {
-        versions::begin_at_previous_version(&mut cluster)?;
+        upgrade::begin_at_previous_version(&mut cluster)?;
     }
     if chaos.deployed {
         backups::start_load(&mut cluster)?;
