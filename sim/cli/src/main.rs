@@ -11,6 +11,7 @@
 mod binary;
 mod check_command;
 mod diagram_command;
+mod export_command;
 mod failing;
 mod failover_command;
 mod floors;
@@ -34,6 +35,7 @@ use clap::{
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
 };
 use diagram_command::DiagramArgs;
+use export_command::ExportArgs;
 use failover_command::FailoverArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 use iosdb_sim::{
@@ -131,8 +133,9 @@ enum Command {
     /// Open a run in the browser and edit it interactively: crash members, drop messages, shrink, save
     Play(play::PlayArgs),
     /// Insert known bugs (mutants) into a copy of the source tree, and check that the simulator finds each bug
-    #[command(alias = "planted")]
     Mutants(MutantsArgs),
+    /// Write the disks of crashed members as data directories that the previous release of `ios` must open
+    Export(ExportArgs),
     /// List the oracles (the properties that runs are checked for), faults, counters and coverage points
     List,
     /// Run seeds for the sweep of another process
@@ -177,6 +180,7 @@ fn main() -> ExitCode {
             let all_passed = mutants_command::mutants(&args, &print);
             all_passed.map(|all_passed| if all_passed { EXIT_OK } else { EXIT_VIOLATION })
         }
+        Some(Command::Export(args)) => export_command::run(&args),
         Some(Command::List) => {
             print(&list());
             Ok(EXIT_OK)
@@ -193,7 +197,7 @@ fn main() -> ExitCode {
 /// Lists the commands for maintainers under a heading of their own. This needs a custom help template, because `clap`
 /// has only one heading for all commands.
 fn with_grouped_help(root: clap::Command) -> clap::Command {
-    const FOR_MAINTAINERS: [&str; 4] = ["merge", "covers", "failover", "mutants"];
+    const FOR_MAINTAINERS: [&str; 5] = ["merge", "covers", "failover", "mutants", "export"];
     let style = *root.get_styles().get_header();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, is_for_maintainers) in [("Commands", false), ("Commands for maintainers of Ios", true)] {

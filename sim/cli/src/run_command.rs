@@ -210,7 +210,7 @@ fn run_many_seeds(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
     Ok(signal.map_or(summary.verdict.exit_code(), |number| EXIT_SIGNAL_BASE + number))
 }
 
-fn seeds(text: &str) -> Result<Range<u64>, String> {
+pub fn seeds(text: &str) -> Result<Range<u64>, String> {
     let (from, to) = text.split_once("..").ok_or("expected a range of seeds such as 0..2000")?;
     let range = parse::seed(from)?..parse::seed(to)?;
     if range.is_empty() { Err(format!("there is no seed in {text}")) } else { Ok(range) }

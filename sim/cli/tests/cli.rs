@@ -119,6 +119,18 @@ fn an_unknown_coverage_point_is_rejected_and_a_missed_one_is_explained() {
 }
 
 #[test]
+fn export_writes_data_directories_and_never_reuses_its_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = ["export", "disks", "--profile", "protocol", "--seeds", "1..4"];
+    assert_sim_prints(dir.path(), &args, 0, "torn-tail");
+    let disk = std::fs::read_dir(dir.path().join("disks")).unwrap().next().expect("no disk was exported").unwrap();
+    for name in ["expected.json", "member/ios/identity", "member/ios/genesis", "member/ios/log"] {
+        assert!(disk.path().join(name).exists(), "{name} is missing");
+    }
+    assert_sim_prints(dir.path(), &args, 2, "cannot write disks");
+}
+
+#[test]
 fn mutant_that_cannot_be_applied_is_reported_with_its_file() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

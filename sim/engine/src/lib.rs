@@ -125,7 +125,11 @@ pub mod internals {
         };
     }
     pub mod world {
-        pub use crate::world::{Phase, TriggerPoint, World, client, event_queue, network, trace_event, workload};
+        pub use crate::world::{
+            Phase, TriggerPoint, World, client,
+            crashed_disks::{CrashKind, CrashedDisk, before_upgrade},
+            event_queue, network, trace_event, workload,
+        };
     }
     pub use crate::{
         explanation::narrate,

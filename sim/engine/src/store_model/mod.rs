@@ -189,6 +189,11 @@ impl State {
         Self { leader_time, ..self.clone() }
     }
 
+    /// All entries, in the order of their keys.
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.0.iter().map(Rc::as_ref)
+    }
+
     /// The steady time: the time of day without the steps of the clock, so that it never goes back.
     pub fn steady_time(&self) -> UnixTime {
         self.timestamp.time

@@ -37,6 +37,7 @@
 //! | `calm` | an optional last part of a run: timed failovers, then a long period without faults |
 //! | `silence`, `liveness` | the liveness phase |
 //! | `rebuilding` | disaster recovery from the disks of some members |
+//! | [`crashed_disks`] | copies of disks after a crash, for tests with real binaries |
 //! | `rehearsal` | the waits and latencies of the clients in each zone |
 //! | `fleet` | runs with command lines, several clusters and an operator |
 //! | `audit`, `determinism` | when members are audited; the comparison of two runs |
@@ -56,6 +57,7 @@ mod client_driver;
 mod clogged_links;
 pub mod clock;
 mod coverage;
+pub mod crashed_disks;
 pub mod determinism;
 pub mod disk;
 mod driver;
@@ -168,6 +170,8 @@ pub struct World {
     pub config: Option<NodeConfig>,
     /// Present in runs that record their protocol events.
     trigger_points: Option<Vec<TriggerPoint>>,
+    /// Present in runs that export disks.
+    crash_samples: Option<crashed_disks::CrashSamples>,
     tracer: Tracer,
 }
 
@@ -371,6 +375,9 @@ impl World {
                     self.process_item(item);
                     self.sample_if_due();
                     self.audit_if_due();
+                    if self.crash_samples.is_some() {
+                        self.sample_crashes();
+                    }
                 }
                 None => {
                     self.queue.advance_to(until);

@@ -15,6 +15,7 @@
 
 mod conduct;
 mod credit;
+mod durable_log;
 mod epochs;
 mod log;
 mod loss;
@@ -30,6 +31,7 @@ mod tests;
 
 use conduct::ProcessChecks;
 use credit::Credits;
+pub use durable_log::DurableLog;
 use epochs::Epochs;
 use log::Log;
 pub use log::Outcome;

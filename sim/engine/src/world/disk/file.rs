@@ -44,6 +44,11 @@ pub(super) struct File {
     pub(super) unreadable: Vec<(u64, u64)>,
 }
 
+impl Persistence {
+    /// A torn write that lacks its first sector. [`File::write_torn`] defines the meaning of the bits.
+    pub const FIRST_SECTOR_LOST: Self = Self::Torn(!0b100);
+}
+
 impl File {
     /// Makes the cached writes durable. A cached write whose sync has failed stays unsynced, unless one of `writes`
     /// overlaps it. `writes` are the new writes, which the caller stores afterwards.
