@@ -17,6 +17,7 @@ mod locking;
 mod conditions;
 mod config;
 mod copies;
+mod crashed_disks;
 mod client_limits;
 mod client_port;
 mod cluster_settings;
