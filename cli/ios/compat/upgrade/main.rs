@@ -1,5 +1,6 @@
 //! A rolling upgrade of a real cluster, from the previous release to the current binary, and its rollback.
-//! `cli/ios/compat/upgrade/run` builds the old binary, and passes its path in `OLD_IOS`.
+//! `cli/ios/compat/upgrade/run` passes the path of the old binary in `OLD_IOS`, and the disks of crashed members that
+//! the simulator has exported in `CRASHED_DISKS`.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
 
@@ -7,16 +8,21 @@
 #[path = "../../tests/fixture/mod.rs"]
 mod fixture;
 
+#[path = "../../tests/program/crashed_disks/check.rs"]
+mod crashed_disks;
+
 mod clients;
 mod cluster;
 
 use clients::{Clients, send_etcd_transaction, use_leases_and_locks};
 use cluster::Cluster;
-use fixture::IOS;
-use iosdb_core::{NEWEST_FEATURE_LEVEL, backup::LONG_REVISION_MIN};
+use crashed_disks::misread_disks;
+use fixture::{IOS, assert_success, eventually};
+use iosdb_core::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, PREVIOUS_FEATURE_LEVEL, backup::LONG_REVISION_MIN};
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 fn old_binary() -> PathBuf {
@@ -76,11 +82,39 @@ fn assert_permissions(cluster: &Cluster) {
     assert!(code != 0 && text.contains("permission denied"), "{text}");
 }
 
+/// Starts the recorded member of a cluster at the first feature level with the old binary, and adds two members to it.
+/// Its data has the user `root`, and authentication is enabled.
+fn start_old_cluster_at_first_level(old: &Path) -> Cluster {
+    let mut cluster = Cluster::new(old);
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen/level-1/data");
+    let data = &cluster.members.get(0).data;
+    assert_success(&Command::new("cp").arg("-R").args([&recorded, data]).output().unwrap());
+    assert_success(&Command::new("gunzip").arg("-r").arg(data).output().unwrap());
+    cluster.members.get_mut(0).start(&[], &[]).unwrap();
+    let count = format!("count --endpoints {}", cluster.members.get(0).client);
+    eventually("the member has started", || cluster.try_ios(old, &count).0 == 0);
+    cluster.add_member(old, 1);
+    cluster.add_member(old, 2);
+    cluster.ios(old, "user add app --prefix app/");
+    cluster
+}
+
 #[test]
 fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
     let old = &old_binary();
+    upgrade_with_rollback(start_old_cluster(old), old, PREVIOUS_FEATURE_LEVEL);
+}
+
+#[test]
+fn a_cluster_that_the_old_version_runs_at_the_first_level_is_upgraded_too() {
+    let old = &old_binary();
+    let cluster = start_old_cluster_at_first_level(old);
+    upgrade_with_rollback(cluster, old, FIRST_FEATURE_LEVEL);
+}
+
+/// `level` is the feature level that the cluster must keep until the operator raises it.
+fn upgrade_with_rollback(mut cluster: Cluster, old: &Path, level: u32) {
     let new = Path::new(IOS);
-    let mut cluster = start_old_cluster(old);
     let clients = Clients::start(&cluster, old);
     // A rollback must work until the cluster version is raised, even after all members have run the new binary.
     for binary in [new, old, new] {
@@ -89,6 +123,7 @@ fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
             rotate_leadership(&cluster, &clients, old);
         }
     }
+    assert_eq!(cluster.feature_level(), level);
     let earlier_lease = cluster.ios(old, "lease grant 1h");
     assert_eq!(cluster.ios(new, "cluster upgrade"), format!("the cluster has level {NEWEST_FEATURE_LEVEL}\n"));
     rotate_leadership(&cluster, &clients, old);
@@ -118,6 +153,22 @@ fn each_version_recovers_the_log_of_the_other_after_a_crash() {
     }
     assert_eq!(cluster.ios(new, "get app/count"), "4\n");
     cluster.stop();
+}
+
+fn assert_opens_the_exported_disks(binary: &Path) {
+    let disks = std::env::var_os("CRASHED_DISKS").expect("CRASHED_DISKS must name the output of `sim export`");
+    let problems = misread_disks(binary, disks.as_ref());
+    assert!(problems.is_empty(), "in {}:\n{}", disks.display(), problems.join("\n"));
+}
+
+#[test]
+fn the_old_version_opens_the_exported_disks() {
+    assert_opens_the_exported_disks(&old_binary());
+}
+
+#[test]
+fn the_new_version_opens_the_exported_disks() {
+    assert_opens_the_exported_disks(IOS.as_ref());
 }
 
 #[test]
