@@ -3,7 +3,7 @@
 
 use super::{
     Identity, SnapshotMeta, identity,
-    parity::Trailer,
+    parity::{Trailer, padding_bytes},
     record::{HEADER_BYTES, Header, RECORD_MAGIC, RecordKind, SLOT_BYTES, SLOT_MAGIC, footprint},
     segment,
 };
@@ -96,7 +96,8 @@ pub fn has_parity(action: &DiskAction) -> bool {
     let mut has_trailer = false;
     for_each_run(writes, &mut |offset, run| {
         let records_bytes = parse_records(offset, run, 0, &mut Vec::new());
-        has_trailer |= Trailer::decode(&run[records_bytes..]).is_some();
+        let trailer_offset = records_bytes + padding_bytes(offset + records_bytes as u64) as usize;
+        has_trailer |= run.get(trailer_offset..).and_then(Trailer::decode).is_some();
     });
     has_trailer
 }

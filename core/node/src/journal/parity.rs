@@ -7,15 +7,17 @@
 //! was acknowledged, or the crash might as well have let the write complete. A trailer never turns a torn write into an
 //! error, and needs no sync of its own.
 //!
-//! The trailer follows the round's records, in the same write. These are its fields, each after its byte offset:
+//! The trailer is part of the round's write. It begins at the first sector boundary after the records, so that the loss
+//! of one sector never affects both. These are its fields, each after its byte offset:
 //!
 //! ```text
 //!  0 magic      4 crc of bytes 8 to 64      8 tag of the file      24 segment      32 generation
-//! 40 offset of the round     48 offset of the trailer     56 first ordinal     60 number of records
+//! 40 offset of the round     48 end of the round          56 first ordinal     60 number of records
 //! 64 the crc of each sector's part of the round, padded to 8 bytes      then the parity, at most one sector
 //! ```
-//! The parity is the XOR of those parts. It restores any damage within one sector, and a few bytes of damage in several
-//! sectors. It is stored in reverse order, so that it never looks like a record.
+//! The parity is the XOR of those parts. It restores any damage within one sector. In several sectors, it restores one
+//! flipped bit each, or a few bytes each if they are at different offsets within their sectors. It is stored in reverse
+//! order, so that it never looks like a record.
 //!
 //! A trailer needs no [feature level](crate::configuration::feature_level). Each record states its own position, so
 //! every version of Ios skips the bytes between records.
@@ -44,14 +46,19 @@ pub(super) struct Trailer {
     pub(super) tag: u128,
     pub(super) segment: u64,
     pub(super) generation: u64,
-    /// The offsets of the round in the file. The trailer begins where they end.
+    /// The offsets of the round's records in the file.
     pub(super) round: Range<u64>,
     pub(super) ordinals: Range<u32>,
 }
 
-/// The size in bytes of the trailer for a round at these offsets.
+/// The size in bytes of the trailer for a round at these offsets, including the zeros before it.
 pub(super) fn trailer_bytes(round: &Range<u64>) -> u64 {
-    TRAILER_HEAD_BYTES as u64 + checksums_bytes(round) + parity_bytes(round)
+    padding_bytes(round.end) + TRAILER_HEAD_BYTES as u64 + checksums_bytes(round) + parity_bytes(round)
+}
+
+/// The number of zeros between records that end at this offset and their trailer.
+pub(super) fn padding_bytes(records_end: u64) -> u64 {
+    records_end.next_multiple_of(SECTOR_BYTES as u64) - records_end
 }
 
 fn checksums_bytes(round: &Range<u64>) -> u64 {
@@ -77,6 +84,11 @@ impl Trailer {
         })
     }
 
+    /// The offset of the trailer's head.
+    pub(super) fn start(&self) -> u64 {
+        self.round.end + padding_bytes(self.round.end)
+    }
+
     /// The offset after the trailer.
     pub(super) fn end(&self) -> u64 {
         self.round.end + trailer_bytes(&self.round)
@@ -84,7 +96,7 @@ impl Trailer {
 
     /// Writes the whole trailer into `out`, which has [`trailer_bytes`] zeros. `chunks` are the bytes of the round.
     pub(super) fn encode<'a>(&self, chunks: impl Iterator<Item = &'a [u8]>, out: &mut [u8]) {
-        let (head, body) = out.split_at_mut(TRAILER_HEAD_BYTES);
+        let (head, body) = out[padding_bytes(self.round.end) as usize..].split_at_mut(TRAILER_HEAD_BYTES);
         head[..4].copy_from_slice(&TRAILER_MAGIC);
         head[8..24].copy_from_slice(&self.tag.to_le_bytes());
         head[24..32].copy_from_slice(&self.segment.to_le_bytes());
@@ -144,9 +156,16 @@ impl Trailer {
         let Some(last_damaged) = damaged_sectors.pop() else { return };
         for sector in damaged_sectors {
             let (part, damage) = self.part_of_sector(sector, round, &mut damage);
-            let Some(own) = find_own_damage(part, damage, expected_checksum(sector)) else { return };
-            xor(&mut part[own.clone()], &damage[own.clone()]);
-            damage[own].fill(0);
+            let checksum = expected_checksum(sector);
+            if let Some(own) = find_own_damage(part, damage, checksum) {
+                xor(&mut part[own.clone()], &damage[own.clone()]);
+                damage[own].fill(0);
+            } else if let Some((offset, bit)) = find_flipped_bit(part, checksum) {
+                part[offset] ^= bit;
+                damage[offset] ^= bit;
+            } else {
+                return;
+            }
         }
         let (part, damage) = self.part_of_sector(last_damaged, round, &mut damage);
         xor(part, damage);
@@ -212,6 +231,19 @@ fn find_own_damage(part: &[u8], damage: &[u8], checksum: u32) -> Option<Range<us
         }
     }
     None
+}
+
+/// Finds the offset and the mask of the bit that turns `part` into bytes with this checksum. That needs no parity, so
+/// it also works where the damage of two sectors overlaps.
+fn find_flipped_bit(part: &[u8], checksum: u32) -> Option<(usize, u8)> {
+    let mut candidate = part.to_vec();
+    let mut bits = (0..part.len()).flat_map(|offset| (0..8).map(move |shift| (offset, 1 << shift)));
+    bits.find(|&(offset, bit)| {
+        candidate[offset] ^= bit;
+        let matches = crc32fast::hash(&candidate) == checksum;
+        candidate[offset] ^= bit;
+        matches
+    })
 }
 
 /// Both slices have the same length. Wide integers keep this fast in builds without optimization too.

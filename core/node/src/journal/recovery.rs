@@ -255,7 +255,7 @@ impl<'a> SegmentReader<'a> {
         let is_own = trailer.tag == entry.tag(self.directory_id) && trailer.segment == entry.number;
         let fits = trailer.ordinals.end <= entry.capacity
             && trailer.round.start >= data_offset(entry.capacity)
-            && trailer.round.end == offset
+            && trailer.start() == offset
             && trailer.end() <= entry.size;
         (is_own && fits && trailer.generation >= entry.generation).then_some(trailer)
     }
@@ -287,7 +287,7 @@ impl<'a> SegmentReader<'a> {
             return records;
         }
         let (round, rest) = bytes.split_at_mut((trailer.round.end - start) as usize);
-        trailer.restore(round, &rest[TRAILER_HEAD_BYTES..]);
+        trailer.restore(round, &rest[(trailer.start() - trailer.round.end) as usize + TRAILER_HEAD_BYTES..]);
         let record_at = |offset: u64| {
             let bytes = round.get((offset - start) as usize..)?;
             let header = self.decode_at(offset, bytes)?;

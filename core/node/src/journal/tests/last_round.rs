@@ -75,12 +75,16 @@ fn a_flipped_bit_is_restored_wherever_it_is() {
 
 #[test]
 fn any_damage_within_one_sector_is_restored() {
-    let crashed = Crashed::with_payloads_of([700, 5001]);
-    let Range { start, end } = crashed.round;
-    for sector in start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
-        let offsets = (sector * SECTOR_BYTES).max(start)..((sector + 1) * SECTOR_BYTES).min(end);
-        for byte in [0, 0xa5] {
-            assert!(crashed.is_restored(crashed.with_overwritten(offsets.clone(), byte)), "{offsets:?}");
+    for lengths in [[8, 8], [30, 100], [700, 5001]] {
+        let crashed = Crashed::with_payloads_of(lengths);
+        let Range { start, end } = crashed.round;
+        // The last two sectors are those of the trailer.
+        for sector in start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) + 2 {
+            let offsets = sector * SECTOR_BYTES..(sector + 1) * SECTOR_BYTES;
+            for byte in [0, 0xa5] {
+                let damaged = crashed.with_overwritten(offsets.clone(), byte);
+                assert!(crashed.is_restored(damaged), "{lengths:?}, at {offsets:?}");
+            }
         }
     }
 }
@@ -90,6 +94,8 @@ fn a_few_bytes_of_damage_in_several_sectors_are_restored() {
     let crashed = Crashed::with_payloads_of([700, 5001]);
     let start = crashed.round.start;
     assert!(crashed.is_restored(crashed.with_flipped_bits(&[start + 5, start + 1000, start + 1100, start + 4000])));
+    let same_column = [1000, 1000 + SECTOR_BYTES, 1001 + 2 * SECTOR_BYTES].map(|offset| start + offset);
+    assert!(crashed.is_restored(crashed.with_flipped_bits(&same_column)));
     let boundary = start.next_multiple_of(SECTOR_BYTES) + 2 * SECTOR_BYTES;
     assert!(crashed.is_restored(crashed.with_overwritten(boundary - 50..boundary + 50, 0xa5)));
 }
@@ -132,7 +138,7 @@ fn a_round_that_cannot_be_restored_is_dropped_as_torn_and_reported() {
 #[test]
 fn a_dropped_round_is_not_restored_by_a_later_start() {
     let crashed = Crashed::with_payloads_of([8, 8]);
-    let in_trailer = crashed.round.end + 20;
+    let in_trailer = crashed.round.end.next_multiple_of(SECTOR_BYTES) + 20;
     let damaged = crashed.with_flipped_bits(&[crashed.round.end - 20, in_trailer]);
     let mut harness = Harness::open_until_ready(damaged, &options_with_parity());
     assert_eq!(harness.recovered.entries.len(), 2);
@@ -166,6 +172,8 @@ fn the_trailer_has_a_fixed_encoding_and_fits_into_its_segment() {
     let file = &harness.disk.files[&segment.file()];
     assert_eq!(file.len() as u64, segment.size);
     let (round, trailer) = file[data_offset(32) as usize..].split_at(record_bytes as usize);
+    let (padding, trailer) = trailer.split_at((SECTOR_BYTES - record_bytes) as usize);
+    assert!(padding.iter().all(|byte| *byte == 0));
     let (head, body) = trailer.split_at(TRAILER_HEAD_BYTES);
     let offsets = [data_offset(32), data_offset(32) + record_bytes].map(u64::to_le_bytes);
     assert_eq!(head[..4], *b"ioPy");
