@@ -205,8 +205,8 @@ pub enum KvCommand {
         /// that prefix are deleted. When importing a file, you must also give --prefix or --all
         #[arg(long)]
         replace: bool,
-        /// With --etcd and --replace: start even if other clients have written to Ios since an earlier import, or if
-        /// etcd no longer has the data of that import. Whatever etcd does not have is lost
+        /// With --etcd and --replace: start even if other clients have written to Ios, or if etcd no longer has the
+        /// data of an earlier import. Whatever etcd does not have is lost
         #[arg(long, requires_all = ["address", "replace"], conflicts_with = "file")]
         accept_loss: bool,
         /// Change only keys with this prefix. The file must be an export of this prefix or of a longer prefix. With

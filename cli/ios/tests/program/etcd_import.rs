@@ -242,7 +242,11 @@ fn a_resumed_import_keeps_what_was_written_between_the_runs() {
     target.ios(&["put", "new", "mine"]);
     compact(&target);
     resume(&["--replace"]).expect_conflict("wrote \"new\"");
-    assert_eq!(target.ios(&["ls"]), "a, mine\nc, 1\nnew, mine\n");
+    // Now no key shows that there has been an import.
+    target.ios(&["put", "c", "mine"]);
+    compact(&target);
+    resume(&["--replace"]).expect_conflict("no earlier import");
+    assert_eq!(target.ios(&["ls"]), "a, mine\nc, mine\nnew, mine\n");
 
     for options in [&["--replace", "--accept-loss"][..], &["--replace"]] {
         resume(options).expect("3 keys are copied");
@@ -253,15 +257,17 @@ fn a_resumed_import_keeps_what_was_written_between_the_runs() {
 }
 
 #[test]
-fn replace_deletes_the_keys_of_a_cluster_that_no_import_has_filled() {
+fn keys_that_no_import_has_written_are_replaced_only_if_the_loss_is_accepted() {
     let source = one_member_cluster();
     let target = one_member_cluster();
     // The key is too long for a condition of its own.
     let long_key = "k".repeat(70_000);
     source.ios(&["put", &long_key, "1"]);
     target.ios(&["put", "old", "1"]);
-    for _ in 0..2 {
-        Import::start(&target, &source_url(&source), &["--replace"]).expect("1 key is copied");
+    Import::start(&target, &source_url(&source), &["--replace"]).expect_conflict("no earlier import");
+    assert_eq!(target.ios(&["ls"]), "old, 1\n");
+    for options in [&["--replace", "--accept-loss"][..], &["--replace"]] {
+        Import::start(&target, &source_url(&source), options).expect("1 key is copied");
         assert!(target.ios(&["ls"]) == format!("{long_key}, 1\n"));
     }
 }

@@ -10,6 +10,8 @@ use std::fmt;
 pub enum Conflict {
     /// Another client has made this change in Ios.
     OtherWriter(Box<PastChange>),
+    /// Ios has keys, and no import has left a trace in it.
+    NoPreviousRun,
     /// A lease of etcd has the same id as a lease that another client was granted in Ios.
     OtherLease {
         lease: LeaseId,
@@ -49,6 +51,11 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the import has stopped, because ")?;
         match self {
+            Conflict::NoPreviousRun => write!(
+                f,
+                "Ios has keys that no earlier import is known to have written, so they are kept. If your applications \
+                 have switched to Ios, do not import again. To replace those keys anyway"
+            ),
             Conflict::OtherWriter(past) => write!(
                 f,
                 "another client has written to Ios: {} {} {:?} at revision {}. The changes of other clients are kept, \

@@ -80,7 +80,7 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExistingKeys {
     Reject,
-    /// Replace them, unless there is a conflict with an earlier run of the import.
+    /// Replace them, if an earlier run of the import has written them and there is no conflict with that run.
     Replace,
     /// Replace them, whatever has happened since an earlier run.
     Discard,
@@ -232,7 +232,7 @@ impl Import {
             ExistingKeys::Reject => {
                 let message = format!(
                     "nothing was written: Ios has {}; to import anyway and delete the keys that etcd does not have, \
-                     add --replace",
+                     add --replace. Unless an earlier import has written them, add --accept-loss too",
                     format_count(keys, "key")
                 );
                 Err(CopyError::Fatal(CommandError::new(Exit::NotDone, message)))
@@ -240,9 +240,10 @@ impl Import {
         }
     }
 
-    /// If this run resumes an earlier one, makes the checks that the earlier run would have made had it kept running.
+    /// Checks that this run resumes an earlier one, and makes the checks that the earlier run would have made had it
+    /// kept running. Clients may have overwritten every trace of that run, so without one the keys count as theirs.
     fn check_previous_run(&mut self) -> Result<(), CopyError> {
-        let Some((run, last_key)) = self.target.previous_run()? else { return Ok(()) };
+        let Some((run, last_key)) = self.target.previous_run()? else { return Err(Conflict::NoPreviousRun.into()) };
         let earlier = Position { cluster: run.etcd_cluster, revision: run.etcd_revision, log_index: 0 };
         continuity::check_position(earlier, self.position)?;
         let baseline = Baseline { revision: run.etcd_revision, extent: Extent::Through(last_key) };
