@@ -72,6 +72,8 @@ pub(super) struct CachedToken {
     valid_until: Time,
     /// The same bound on the gateway's own clock, which keeps running while log time stands still.
     valid_until_local: Time,
+    /// When this gateway has verified the token, on its own clock.
+    verified_at: Time,
     revision: u64,
 }
 
@@ -365,9 +367,15 @@ impl Call {
         // Log time is only as recent as the last batch, so the renewal comes one tick interval earlier.
         let remaining = end.since(now + cache_ttl);
         let mut lifetime = end.since(now + state_age);
+        let is_in_use_here = self
+            .shared
+            .borrow()
+            .tokens
+            .get(&hash)
+            .is_some_and(|cached| cached.revision == revision && local_now < cached.verified_at + ttl);
         if fixed_expiry.is_some() {
             lifetime = cache_ttl;
-        } else if lifetime == Nanos::ZERO {
+        } else if lifetime == Nanos::ZERO && !is_in_use_here {
             // By this member's clock the token has expired since the last batch, for example in an outage. That clock
             // may be wrong, so the log decides: a renewal succeeds only if the token is still valid.
             let renewal = AuthRequest::RenewToken { hash }.to_bytes();
@@ -380,6 +388,8 @@ impl Call {
         } else if remaining.min(lifetime) < Nanos(ttl.0 / 2) + tick_interval(remaining) {
             let deadline = self.request_deadline();
             self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
+            // This use extends the token even if the member has no quorum, so that its local reads go on.
+            lifetime = ttl;
         }
         let caller = self.caller_as(Some((&user, version)));
         let tokens = &mut self.shared.borrow_mut().tokens;
@@ -388,7 +398,10 @@ impl Call {
         }
         let valid_until = end.min(now + cache_ttl);
         let valid_until_local = local_now + lifetime.min(cache_ttl);
-        tokens.insert(hash, CachedToken { user, version, valid_until, valid_until_local, revision });
+        tokens.insert(
+            hash,
+            CachedToken { user, version, valid_until, valid_until_local, verified_at: local_now, revision },
+        );
         Ok(caller)
     }
 

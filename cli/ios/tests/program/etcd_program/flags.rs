@@ -283,6 +283,28 @@ fn an_outage_counts_against_the_lifetime_of_a_token() {
 }
 
 #[test]
+fn a_member_without_a_quorum_accepts_a_token_for_as_long_as_it_is_used() {
+    let hosts = Hosts::new();
+    let [_survivor, other] = [0, 1].map(|id| hosts.start(id, &[0, 1], "--auth-token-ttl 4"));
+    let root = r#"{"name": "root", "password": "secret"}"#;
+    hosts.call(0, "auth/user/add", root);
+    hosts.call(0, "auth/user/grant", r#"{"user": "root", "role": "root"}"#);
+    hosts.call(0, "auth/enable", "{}");
+    let token = hosts.call(0, "auth/authenticate", root)["token"].as_str().unwrap().to_owned();
+    let read_locally = || {
+        let header = format!("Authorization: {token}\r\n");
+        let request = br#"{"key": "aw==", "serializable": true}"#;
+        send_request(hosts.plaintext_address(0), "POST /v3/kv/range", &header, request).status
+    };
+    assert_eq!(read_locally(), 200);
+    drop(other);
+    for _ in 0..25 {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        assert_eq!(read_locally(), 200);
+    }
+}
+
+#[test]
 fn http_flags_apply_and_one_port_serves_both_http_and_https() {
     let hosts = Hosts::new();
     let host = hosts.hosts[0];
