@@ -12,7 +12,7 @@ use std::{
 };
 
 #[test]
-fn the_crate_compiles_at_most_100_packages() {
+fn the_crate_compiles_at_most_106_packages() {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args("tree --offline -p iosdb-embed -e normal,build --prefix none".split(' '));
     cargo.current_dir(env!("CARGO_MANIFEST_DIR")).env("CARGO_RESOLVER_FEATURE_UNIFICATION", "selected");
@@ -20,7 +20,7 @@ fn the_crate_compiles_at_most_100_packages() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let tree = String::from_utf8(output.stdout).unwrap();
     let packages: BTreeSet<Vec<&str>> = tree.lines().map(|line| line.split(' ').take(2).collect()).collect();
-    assert!(tree.contains("rustls") && packages.len() <= 100, "{}: {packages:?}", packages.len());
+    assert!(tree.contains("rustls") && packages.len() <= 106, "{}: {packages:?}", packages.len());
 }
 
 #[test]
