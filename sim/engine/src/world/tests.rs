@@ -157,9 +157,13 @@ fn different_seeds_give_different_digests() {
 
 /// Runs a scenario with the given plan lines. Their times and counts are chosen for the minimal cluster.
 fn run_plan(lines: &str) -> Outcome {
+    run(&scenario_with_plan(lines))
+}
+
+fn scenario_with_plan(lines: &str) -> Scenario {
     let settings = Cluster::minimal().settings().join(" ");
     let text = format!("cluster clients=1 {settings}\nseed 3\nworkload ops=30\n{lines}\nrun 2s\n");
-    run(&text.parse().unwrap_or_else(|error| panic!("{error}\n{text}")))
+    text.parse().unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
 /// Runs the plan lines. Asserts that no oracle is violated, that every line has an effect, and that the counters have
@@ -315,7 +319,12 @@ fn misdirected_writes_and_unreadable_sectors_are_detected() {
     let lines = "at 1500ms rot n1 body index=2 misdirected\nat 1501ms crash n1 power for=50ms";
     check(lines, &[(BitRotInBody, 1), (CorruptEntriesFound, 1), (EntriesRepaired, 1)]);
     let lines = "at 1500ms rot n1 body index=2 unreadable\nat 1501ms crash n1 power for=50ms";
-    let outcome = check(lines, &[(BitRotInBody, 1), (IncompleteLogsFound, 0)]);
+    check(lines, &[(BitRotInBody, 1), (IncompleteLogsFound, 0), (CorruptEntriesFound, 1), (EntriesRepaired, 1)]);
+    // Without parity, the records of several group commits share a sector.
+    let mut scenario = scenario_with_plan(lines);
+    scenario.cluster.options.journal.has_parity = false;
+    let outcome = run(&scenario);
+    assert_eq!((&outcome.violation, outcome.counters.get(IncompleteLogsFound)), (&None, 0));
     let found = outcome.counters.get(CorruptEntriesFound);
     let repaired = outcome.counters.get(EntriesRepaired);
     assert!(found > 1 && repaired == found, "a sector holds more than one record");
