@@ -41,6 +41,7 @@ mod interface;
 pub mod journal;
 pub mod lifecycle;
 mod limits;
+pub mod links;
 mod log;
 pub mod message;
 mod node;

@@ -92,8 +92,9 @@ impl StartInfo {
     fn of(startup_options: &StartupOptions, endpoint: &str) -> Self {
         // Comparing host names is not enough, because two machines can have the same name. So this also tries to bind
         // a socket to the member's IP address, which succeeds only for a local address.
-        let has_local_address =
-            || names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
+        let has_local_address = || {
+            names::resolve_all(endpoint).into_iter().flatten().any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+        };
         let is_local =
             [&host_name(), names::host_of(endpoint)].contains(&startup_options.machine.as_str()) && has_local_address();
         let is_blank = is_local && Directory::is_blank(Path::new(&startup_options.data)).unwrap_or(false);

@@ -159,20 +159,20 @@ pub struct Listener {
 
 impl Listener {
     /// Binds a socket to `name`, which has the form `host:port`. `kind` says who the socket is for, and appears in
-    /// errors and logs. Waits as long as the name cannot be resolved, or resolves to an address that this machine does
-    /// not have.
+    /// errors and logs. Waits as long as the name cannot be resolved, or resolves only to addresses that this machine
+    /// does not have.
     #[expect(clippy::disallowed_methods, reason = "a member that cannot listen yet has nothing else to do")]
     pub fn bind(name: &str, kind: &'static str) -> Result<BoundSocket, ListenError> {
         let mut clock = Clock::default();
         let mut log_limiter = LogLimiter::default();
         loop {
-            let (address, error) = match names::resolve(name) {
-                Ok(address) => match bind_to(address) {
-                    Ok(socket) => {
+            let (address, error) = match names::resolve_all(name) {
+                Ok(addresses) => match bind_first_available(&addresses) {
+                    (address, Ok(socket)) => {
                         return Ok(BoundSocket { socket, address, kind, is_unix: false, scheme: Scheme::Tls });
                     }
-                    Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => (Some(address), error),
-                    Err(error) => return Err(ListenError::Socket { address, kind, error }),
+                    (address, Err(error)) if error.kind() == io::ErrorKind::AddrNotAvailable => (Some(address), error),
+                    (address, Err(error)) => return Err(ListenError::Socket { address, kind, error }),
                 },
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                     return Err(ListenError::Name { name: name.to_owned(), error });
@@ -308,6 +308,16 @@ fn log_waiting_to_bind(name: &str, address: Option<SocketAddr>, kind: &str, erro
     }
 }
 
+/// Binds to the first of `addresses` that this machine has. Returns the address with which it has succeeded or failed.
+fn bind_first_available(addresses: &[SocketAddr]) -> (SocketAddr, io::Result<OwnedFd>) {
+    let mut results = addresses.iter().map(|address| (*address, bind_to(*address)));
+    let first = results.next().expect("a resolved name has an address");
+    if first.1.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
+        return results.find(|(_, result)| result.is_ok()).unwrap_or(first);
+    }
+    first
+}
+
 fn bind_to(address: SocketAddr) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let socket = rustix::net::socket(family, SocketType::STREAM, None)?;
@@ -353,6 +363,15 @@ mod tests {
         );
         assert_eq!((listener.accept(Time(1)).len(), listener.deadline()), (3, None));
         drop(clients);
+    }
+
+    #[test]
+    fn a_name_is_bound_at_the_first_of_its_addresses_that_this_machine_has() {
+        // The first address is reserved for documentation, so no machine has it.
+        let addresses = ["192.0.2.1:0", "127.0.0.1:0"].map(|text| text.parse().unwrap());
+        let (address, socket) = bind_first_available(&addresses);
+        assert!(address == addresses[1] && socket.is_ok());
+        assert_eq!(bind_first_available(&addresses[..1]).1.unwrap_err().kind(), io::ErrorKind::AddrNotAvailable);
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! Resolving may take minutes if no name server responds. So every lookup has a thread of its own, and delays only the
 //! connections that need that name.
 
+pub use iosdb_core::message::host_of;
+
 use mio::Waker;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -67,20 +69,10 @@ fn wait_for(results: &Receiver<io::Result<Vec<SocketAddr>>>, timeout: Duration) 
     })
 }
 
-/// The host in `host:port`, without the brackets of an IPv6 address.
-pub fn host_of(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
-}
-
 /// Whether `host:port` means loopback on every machine. Names other than `localhost` depend on the resolver.
 pub fn is_loopback(address: &str) -> bool {
     let host = host_of(address);
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-}
-
-/// Resolves `host:port` and returns the first address. Blocks without a timeout.
-pub fn resolve(text: &str) -> io::Result<SocketAddr> {
-    resolve_all(text).map(|addresses| addresses[0])
 }
 
 /// Asynchronous name resolution for an event loop. `K` identifies a requester.
@@ -158,7 +150,8 @@ fn spawn_lookup(name: String, on_done: impl FnOnce(io::Result<Vec<SocketAddr>>) 
     std::thread::Builder::new().name("lookup".to_owned()).spawn(move || on_done(resolve_all(&name))).map(drop)
 }
 
-fn resolve_all(name: &str) -> io::Result<Vec<SocketAddr>> {
+/// Resolves `host:port` to at least one address. Blocks without a timeout.
+pub fn resolve_all(name: &str) -> io::Result<Vec<SocketAddr>> {
     let addresses: Vec<SocketAddr> = name.to_socket_addrs()?.collect();
     if addresses.is_empty() {
         return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));

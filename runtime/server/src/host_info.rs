@@ -198,8 +198,9 @@ pub(crate) fn check_loopback(
     let Some(own_address) = peers.get(&node).filter(|_| address.ip().is_loopback()).cloned() else { return };
     let others: Vec<String> = peers.values().filter(|peer| **peer != own_address).cloned().collect();
     let check = move || {
-        let remote_peer =
-            others.iter().find(|other| names::resolve(other).is_ok_and(|other| !other.ip().is_loopback()));
+        let remote_peer = others.iter().find(|other| {
+            names::resolve_all(other).is_ok_and(|addresses| addresses.iter().all(|address| !address.ip().is_loopback()))
+        });
         if let Some(other) = remote_peer {
             let port = found.get_or_init(|| address).port();
             tracing::warn!(

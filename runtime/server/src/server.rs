@@ -363,9 +363,8 @@ fn open<S: Service + Send>(
     if config.listen_peers.is_empty() {
         host_info::check_loopback(config.node, peer_address, &config.peers, host_info.loopback_address.clone());
     }
-    let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
-
-    peers.admit_hosts(&config.admit_hosts);
+    let mut peers =
+        Peers::new(config.node, &config.peers, &config.admit_hosts, &config.options, listener, &waker, &metrics);
     peers.detours.clone_from(&config.detours);
     let registered = peers.listener().register(poll.registry(), EventSource::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;

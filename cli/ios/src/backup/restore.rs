@@ -25,7 +25,11 @@ use iosdb_core::{
 use iosdb_net::clock::unix_ns;
 use iosdb_server::{DirectoryError, ServerError};
 use iosdb_store::files::backup::{Head, utc};
-use std::{net::TcpStream, path::Path, time::Duration};
+use std::{
+    net::{TcpStream, ToSocketAddrs},
+    path::Path,
+    time::Duration,
+};
 
 /// How long to wait when checking whether the member is running. Its address is normally on this machine, so a short
 /// wait is enough.
@@ -202,6 +206,6 @@ fn warn_if_clock_is_wrong(origin: Origin, head: &Head) {
 }
 
 fn accepts_connections(address: &str) -> bool {
-    connection::resolve_address(address)
-        .is_ok_and(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
+    let mut resolved = address.to_socket_addrs().into_iter().flatten();
+    resolved.any(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
 }

@@ -25,14 +25,15 @@ const TIMEOUT: Nanos = Nanos::secs(2);
 /// their network.
 const NETWORK_CHECK_TIMEOUT: Nanos = Nanos::millis(500);
 
-fn resolve(address: &str) -> io::Result<IpAddr> {
-    Address::from(address).find(Duration::from_nanos(TIMEOUT.0)).map(|found| found[0].ip())
+fn resolve(address: &str) -> io::Result<Vec<IpAddr>> {
+    let found = Address::from(address).find(Duration::from_nanos(TIMEOUT.0))?;
+    Ok(found.iter().map(|address| address.ip()).collect())
 }
 
 /// The members whose peer address belongs to this machine.
 pub fn local_members(file: &ClusterFile) -> Vec<NodeId> {
     // Only an address of this machine can be bound.
-    let is_local = |peer: &str| resolve(peer).is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok());
+    let is_local = |peer: &str| resolve(peer).into_iter().flatten().any(|ip| UdpSocket::bind((ip, 0)).is_ok());
     let ids = iosdb_net::threads::map_concurrently(&file.members, |member| is_local(&member.peer).then_some(member.id));
     ids.into_iter().flatten().collect()
 }
@@ -133,8 +134,8 @@ fn is_in_network_of(membership: &Membership) -> bool {
 }
 
 fn check_host(membership: &Membership, id: NodeId, port: Port, address: &str) -> Result<(), String> {
-    let ip = resolve(address).map_err(|error| format!("the host name cannot be resolved ({error})"))?;
-    if ip.is_unspecified() {
+    let ips = resolve(address).map_err(|error| format!("the host name cannot be resolved ({error})"))?;
+    if let Some(ip) = ips.iter().find(|ip| ip.is_unspecified()) {
         return Err(format!("a member can listen on {ip}, but other machines cannot connect to that address"));
     }
     // Loopback is allowed for `etcd`, because etcd clients may run on each member's machine. A host name that
@@ -147,7 +148,7 @@ fn check_host(membership: &Membership, id: NodeId, port: Port, address: &str) ->
         .iter()
         .filter(|(other, _)| **other != id)
         .filter_map(|entry| port.address_in(&entry.1.addresses));
-    match others.find(|other| resolve(other).is_ok_and(|ip| !ip.is_loopback())) {
+    match others.find(|other| resolve(other).is_ok_and(|ips| !ips.iter().any(IpAddr::is_loopback))) {
         Some(other) => Err(format!("it is a loopback address, which the member at {other} cannot reach")),
         None => Ok(()),
     }

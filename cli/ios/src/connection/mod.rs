@@ -22,9 +22,7 @@ use iosdb_core::{
     client::ClientOptions,
     message::{Body, ClientRequest},
 };
-use iosdb_net::names;
 use iosdb_store::ProgramName;
-use std::net::SocketAddr;
 
 /// Timeout for closing a session. It can be short, because a session that stays open expires by itself.
 pub const CLOSE_TIMEOUT: Nanos = Nanos::millis(200);
@@ -88,12 +86,6 @@ pub fn probe_endpoints(endpoints: &[String]) -> Result<(), CommandError> {
     let probes = Race::new(endpoints.to_vec(), permanent_error);
     let errors = probes.map(|(endpoint, error)| Some((endpoint, error?))).collect::<Option<_>>();
     errors.map_or(Ok(()), |errors| Err(CommandError::misconfigured(&MemberErrors(errors))))
-}
-
-pub fn resolve_address(text: &str) -> Result<SocketAddr, CommandError> {
-    let invalid =
-        |reason: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {reason}; expected HOST:PORT"));
-    names::resolve(text).map_err(|error| invalid(error.to_string()))
 }
 
 /// A client of the cluster given on the command line, with its read mode and timeout. It connects with the first

@@ -292,7 +292,7 @@ fn urls(given: &[String], scheme: &str, address: Option<&String>) -> Vec<String>
     }
 }
 
-/// Validates the peer URLs of a member. The first URL gives the address to which the other members connect.
+/// Validates the peer URLs of a member. The first URL gives the address that the other members dial first.
 fn peer_addresses(peer_urls: Vec<String>) -> Result<Addresses, Error> {
     let mut addresses = Addresses { peer_urls, ..Addresses::default() };
     if addresses.peer_urls.is_empty() || !addresses.are_valid() {
@@ -319,11 +319,11 @@ fn invalid_peer_address(address: &str, reason: &str) -> Error {
     Error::with_text(Code::InvalidArgument, format!("{address} cannot be a peer address: {reason}"))
 }
 
-/// Fails if the new peer address is already the client address of a voter.
+/// Fails if a new peer address is already the client address of a voter.
 fn check_not_a_client_address(membership: &Membership, new_addresses: &Addresses) -> Result<(), Error> {
     let client_addresses =
         membership.voters.values().flat_map(|entry| [&entry.addresses.client, &entry.addresses.etcd]);
-    match client_addresses.flatten().find(|address| new_addresses.peer.as_ref() == Some(address)) {
+    match client_addresses.flatten().find(|address| new_addresses.has_peer_address(address)) {
         Some(address) => Err(invalid_peer_address(address, "a member serves clients there")),
         None => Ok(()),
     }

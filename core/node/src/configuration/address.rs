@@ -16,7 +16,8 @@ pub struct Addresses {
     pub etcd: Option<String>,
     /// The name of a member that is started with etcd's flags. Such a member joins only with a reservation.
     pub name: Option<String>,
-    /// The URLs that were given for `peer`. They are kept as given, because etcd's tools compare them as text.
+    /// The URLs for other members, of which the first one gives `peer`. They are kept as given, because etcd's tools
+    /// compare them as text.
     pub peer_urls: Vec<String>,
     /// The URLs that the member advertises to etcd clients, as they were given.
     pub client_urls: Vec<String>,
@@ -53,7 +54,22 @@ impl Addresses {
         self.peer.is_some() && self.peer == other.peer || self.peer_urls.iter().any(|url| other.peer_urls.contains(url))
     }
 
-    /// Whether the first peer URL, to which other members connect, has the scheme `https`, and so requires TLS.
+    /// The address of each peer URL after the first, and whether its scheme is `https`. URLs to which nobody can
+    /// connect are left out.
+    pub(crate) fn further_peer_urls(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.peer_urls.iter().skip(1).filter_map(|url| {
+            let (scheme, rest) = url.split_once("://")?;
+            let address = rest.trim_end_matches('/');
+            (is_address(address) && !is_wildcard(address)).then_some((address, scheme == "https"))
+        })
+    }
+
+    /// Whether other members may dial this member at `address`, a `host:port`.
+    pub fn has_peer_address(&self, address: &str) -> bool {
+        self.peer.as_deref() == Some(address) || self.further_peer_urls().any(|(further, _)| further == address)
+    }
+
+    /// Whether the first peer URL has the scheme `https`. The member then requires TLS at all of its URLs.
     pub fn is_https(&self) -> bool {
         self.peer_urls.first().is_some_and(|url| url.starts_with("https:"))
     }
@@ -97,6 +113,11 @@ pub const ADDRESS_MAX: usize = 255 + 6;
 /// come from untrusted endpoints, and are shown to users. The syntax is checked only by [`check_address`].
 pub fn is_address(text: &str) -> bool {
     (1..=ADDRESS_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// The host in `host:port`, without the brackets of an IPv6 address.
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
 /// Whether `text` is an address such as `0.0.0.0:8080`: a member can listen on it, but a client cannot connect to it.

@@ -5,22 +5,21 @@
 //! | --- | --- |
 //! | [`Startup`] | what to do with a data directory before the node opens |
 //! | [`Joiner`] | under which id an empty member joins a cluster |
-//! | [`Dialer`], [`Route`] | when to dial, and which of two connections becomes the link |
 //! | [`Gate`] | which connections reach the node, and when another cluster puts it in quarantine |
 //! | [`Survivor`] | whether one disk may become a new cluster |
 //!
 //! What they must remember is the [`Metadata`]. The binaries and the simulator only perform their steps.
 
-mod dialer;
 mod gate;
 mod joiner;
 mod metadata;
+mod probe;
 mod startup;
 mod takeover;
 
-pub use dialer::{DialTarget, Dialer, ExistingLink, Probe, Route};
 pub use gate::{Contact, Gate, Verdict};
 pub use joiner::{JoinBlocker, Joiner};
 pub use metadata::{JoinedLearner, Metadata};
+pub use probe::Probe;
 pub use startup::{Contents, Intent, MemberListRejection, StartRejection, Startup, Step, WhenEmpty};
 pub use takeover::{Survivor, TakeoverRejection, role_after_takeover};

@@ -143,7 +143,7 @@ impl<S: Service> Survivor<S> {
     /// The members to query. That includes the learners, because one of them may have taken over already.
     pub fn probes(&self) -> Vec<Probe> {
         let others = self.metadata.addresses.iter().filter(|(id, _)| **id != self.handshake.node);
-        let members = others.filter_map(|(_, addresses)| PeerAddress::of(addresses));
+        let members = others.flat_map(|(_, addresses)| PeerAddress::all_of(addresses));
         let learners = self.metadata.learners.values().map(|learner| learner.peer.clone());
         members.chain(learners).map(Probe::frequent).collect()
     }

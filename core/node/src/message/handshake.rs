@@ -73,10 +73,21 @@ pub struct PeerAddress {
 }
 
 impl PeerAddress {
-    /// `None` if the member's peer address is unknown.
+    /// The member's first peer address. `None` if it is unknown.
     pub fn of(addresses: &Addresses) -> Option<Self> {
         let is_https = (!addresses.peer_urls.is_empty()).then(|| addresses.is_https());
         Some(Self { address: addresses.peer.clone()?, is_https })
+    }
+
+    /// All peer addresses of a member, in the order in which they are dialed.
+    pub fn all_of(addresses: &Addresses) -> Vec<Self> {
+        let mut all = Vec::from_iter(Self::of(addresses));
+        for (address, is_https) in addresses.further_peer_urls() {
+            if all.iter().all(|known| known.address != address) {
+                all.push(Self { address: address.into(), is_https: Some(is_https || addresses.is_https()) });
+            }
+        }
+        all
     }
 }
 

@@ -15,7 +15,7 @@ pub(crate) mod tagged;
 
 pub use crate::{
     configuration::{
-        address::{ADDRESS_MAX, check_address, is_address, is_wildcard},
+        address::{ADDRESS_MAX, check_address, host_of, is_address, is_wildcard},
         membership::{BootstrapInfo, InForce},
     },
     ids::RequestKey,

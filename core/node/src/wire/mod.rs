@@ -38,7 +38,7 @@ mod golden;
 mod link;
 mod payload;
 #[cfg(test)]
-mod samples;
+pub(crate) mod samples;
 #[cfg(test)]
 mod tests;
 

@@ -82,7 +82,7 @@ fn snapshot_meta() -> SnapshotMeta {
 }
 
 /// At least one message of each variant, in the order of the enum. The samples include empty, small and large payloads.
-pub(super) fn peer_messages() -> Vec<PeerMessage> {
+pub(crate) fn peer_messages() -> Vec<PeerMessage> {
     let nonce = DataDirectoryId(7 << 100);
     let incarnation = Incarnation(4);
     let hello = Hello {

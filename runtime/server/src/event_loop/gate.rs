@@ -4,13 +4,13 @@ use super::EventLoop;
 use crate::{
     conditions::{QUARANTINED, REFUSED},
     directory::{DirectoryHandle, MetadataWriter},
-    links::peers::HandshakePolicy,
     revisions::long_revisions_warning,
 };
 use iosdb_core::{
-    Input, Node, Time, UnixTime,
-    lifecycle::{Contact, DialTarget, Gate, Metadata},
-    message::{AbandonmentStage, Handshake},
+    Input, Time, UnixTime,
+    lifecycle::{Gate, Metadata},
+    links::{GatePolicy, LinkInput, Topology},
+    message::AbandonmentStage,
     service::Service,
 };
 use iosdb_net::clock::unix_ns;
@@ -49,34 +49,6 @@ impl GateDriver {
     }
 }
 
-impl<S: Service> HandshakePolicy for (&mut Gate, &Node<S>) {
-    fn greet(&self, target: DialTarget, address: &str) -> Option<Handshake> {
-        let (gate, node) = self;
-        Some(match target {
-            DialTarget::Member(peer) => gate.greet_member(node, peer),
-            DialTarget::Probe(_) => gate.greet_address(node, address),
-        })
-    }
-
-    fn respond(&self, caller: &Handshake) -> Option<Handshake> {
-        let (gate, node) = self;
-        Some(gate.respond(node, caller))
-    }
-
-    fn follow_up(&self, response: &Handshake) -> Option<Handshake> {
-        let (gate, node) = self;
-        gate.follow_up(node, response)
-    }
-
-    fn receive(&mut self, contact: Contact<'_>) -> bool {
-        let (gate, node) = self;
-        let now = UnixTime::from_nanos(unix_ns());
-        let verdict = gate.decide(node, now, contact);
-        gate.apply(node, now, contact, &verdict);
-        verdict.may_link
-    }
-}
-
 impl<S: Service> EventLoop<S> {
     /// Lets the gate observe the node, and applies its decisions. Called at startup, when the members change, and once
     /// a second.
@@ -84,9 +56,11 @@ impl<S: Service> EventLoop<S> {
         let GateDriver { gate, directory_handle, .. } = &mut self.gate;
         let rejecting_peer = gate.observe(&self.node, UnixTime::from_nanos(unix_ns()));
         directory_handle.resume_if_requested(&mut gate.metadata);
-        self.peers.close_links(now, |peer| Some(peer) == rejecting_peer, &mut self.state.inputs);
+        if let Some(peer) = rejecting_peer {
+            self.peers.step(now, LinkInput::Disconnect { peer }, &mut self.state.inputs);
+        }
         self.publish_metadata();
-        self.update_probes();
+        self.update_topology(now);
         self.log_recovery_procedure();
         // Wait until the first entry of the new configuration is applied, because only then does a quorum of the new
         // voters hold all earlier entries.
@@ -104,11 +78,23 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// If the metadata has changed, stores it, and tells the node about its quarantine and its revision floor.
-    pub(super) fn publish_metadata(&mut self) {
+    /// Lets the gate handle the handshakes that are pending.
+    #[cold]
+    pub(super) fn exchange_handshakes(&mut self, now: Time) {
+        let mut policy =
+            GatePolicy { gate: &mut self.gate.gate, node: &self.node, now: UnixTime::from_nanos(unix_ns()) };
+        self.peers.exchange_handshakes(now, &mut policy, &mut self.state.inputs);
+        if self.publish_metadata() {
+            self.update_topology(now);
+        }
+    }
+
+    /// If the metadata has changed, stores it, and tells the node about its quarantine and its revision floor. Returns
+    /// whether it has changed.
+    fn publish_metadata(&mut self) -> bool {
         let metadata = &self.gate.gate.metadata;
         if self.gate.published.as_ref() == Some(metadata) {
-            return;
+            return false;
         }
         let published = self.gate.published.replace(metadata.clone());
         self.gate.writer.store(metadata.clone());
@@ -126,23 +112,19 @@ impl<S: Service> EventLoop<S> {
                 );
             }
         }
-        self.update_probes();
+        true
     }
 
-    fn update_probes(&mut self) {
-        let probes = self.gate.gate.probes(&self.node);
-        if self.peers.handshakes.probes != probes {
-            self.peers.handshakes.probes = probes;
-            self.update_members();
-        }
+    #[cold]
+    fn update_topology(&mut self, now: Time) {
+        let topology = Box::new(Topology::of(&self.gate.gate, &self.node));
+        self.peers.step(now, LinkInput::Topology(topology), &mut self.state.inputs);
     }
 
-    /// Closes all links when the node enters or leaves quarantine. While it is quarantined, no new link is established.
+    /// Tells the links at once when the node enters or leaves quarantine.
     pub(super) fn sync_links_with_quarantine(&mut self, now: Time) {
-        let is_isolated = self.node.quarantine().is_some();
-        if std::mem::replace(&mut self.peers.handshakes.is_isolated, is_isolated) != is_isolated {
-            self.peers.close_links(now, |_| true, &mut self.state.inputs);
-            self.update_members();
+        if self.peers.links().topology().is_isolated != self.node.quarantine().is_some() {
+            self.update_topology(now);
         }
     }
 

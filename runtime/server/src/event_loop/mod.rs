@@ -42,7 +42,8 @@ use crate::{
     usage::Meter,
 };
 use iosdb_core::{
-    DiskAction, Epoch, Fault, Input, Membership, Nanos, Node, NodeEvent, NodeId, OpId, Output, Time,
+    DiskAction, Fault, Input, Nanos, Node, NodeEvent, NodeId, OpId, Output, Time,
+    links::LinkInput,
     message::{ClientResponse, Host, PeerMessage, Rejection, Report},
     service::Service,
     wire::Encoder,
@@ -288,27 +289,14 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Passes the node's current members and their addresses to the peer links.
+    /// Passes the node's current members and their addresses to the statistics and the reports.
     #[cold]
     fn update_members(&mut self) {
         let members = self.node.addresses();
-        self.peers.record_schemes_and_names(&members);
         for peer in members.keys().filter(|member| **member != self.node.id()) {
             self.output_stats.add_peer(*peer);
         }
-        let members = members.into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
-        self.peers.set_members(self.clock.now(), &members, self.node.membership().reservations, self.node.votes());
-        self.peers.set_catching_up(self.node.is_catching_up());
-        self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();
-    }
-
-    /// Closes the links to peers whose TLS certificate is no longer valid or no longer admitted. Admission depends on
-    /// whether a membership change is in progress. A change is complete once the first entry of its epoch is committed.
-    fn check_links(&mut self, now: Time) {
-        let Membership { in_force, commit_index, .. } = self.node.membership();
-        let is_changing = in_force.epoch > Epoch::ZERO && commit_index < in_force.first;
-        self.peers.set_catching_up(self.node.is_catching_up());
-        self.peers.check_links(now, is_changing, &mut self.state.inputs);
+        self.host_info.peers = members.into_iter().filter_map(|(id, addresses)| Some((id, addresses.peer?))).collect();
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
@@ -353,10 +341,6 @@ impl<S: Service> EventLoop<S> {
         self.state.has_skipped_clients = self.state.has_backlog;
         let LoopState { inputs, has_backlog, read_buffer, shutdown_due, is_disk_blocked, .. } = &mut self.state;
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
-        let has_handshakes = self.peers.exchange_handshake(now, &mut (&mut self.gate.gate, &self.node), inputs);
-        if self.peers.needs_membership() {
-            self.peers.send_membership(&self.node.membership());
-        }
         let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
         let node_bytes = pooled_bytes(&self.node);
@@ -383,8 +367,8 @@ impl<S: Service> EventLoop<S> {
             *shutdown_due = Some(now + HANDOVER_TIMEOUT);
             inputs.push_back(Input::Shutdown);
         }
-        if has_handshakes {
-            self.publish_metadata();
+        if self.peers.links().has_pending_handshakes() {
+            self.exchange_handshakes(now);
         }
         if workers_need_diagnostics {
             self.workers.send_diagnostics(&self.clients, &self.diagnostics(now));
@@ -516,8 +500,8 @@ impl<S: Service> EventLoop<S> {
         }
         if self.monitor.deadline() <= now {
             self.disk.expire_latency_samples(now);
-            self.check_links(now);
             self.update_gate(now);
+            self.peers.step(now, LinkInput::CheckCertificates, &mut self.state.inputs);
             self.audit_log.expire(now);
             let report = self.report(now);
             self.monitor.check(now, &report, self.usage().rejections);
@@ -617,7 +601,7 @@ impl<S: Service> EventLoop<S> {
                     }
                 }
                 Output::Newcomer { peer, start, rejection } => {
-                    self.peers.respond_to_newcomer(now, (peer, start), rejection.as_deref(), inputs);
+                    self.peers.step(now, LinkInput::Newcomer { peer, start, rejection }, inputs);
                 }
                 Output::Fence(fault) => return Some(ExitReason::Fenced(fault)),
                 Output::Stopped => return Some(ExitReason::Stopped),

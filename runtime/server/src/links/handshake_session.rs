@@ -1,15 +1,17 @@
 //! Exchanges handshakes with other members before the node opens. No link is established.
 
-use super::peers::{HandshakePolicy, Peers};
-use crate::source::EventSource;
+use super::peers::Peers;
+use crate::source::{EventSource, poll};
 use iosdb_core::{
     Nanos, NodeId, Options, Time,
-    lifecycle::{Contact, DialTarget, Probe},
+    lifecycle::Probe,
+    links::{HandshakeLog, LinkInput, Topology},
     message::Handshake,
 };
-use iosdb_net::{Listener, clock::Clock};
-use mio::{Poll, Waker};
+use iosdb_net::{Listener, ReadBuffer, clock::Clock};
+use mio::{Events, Poll, Waker};
 use std::{
+    collections::VecDeque,
     io,
     sync::{
         Arc,
@@ -17,48 +19,14 @@ use std::{
     },
 };
 
-/// How long to listen for other members. They dial once a second, but if this whole machine was down, their kernels
-/// wait up to two seconds before they retry.
-const LISTENING_TIME: Nanos = Nanos::millis(2500);
-const LISTENING_TIME_ON_LOOPBACK: Nanos = Nanos::millis(1250);
-/// Limits the wait for a peer whose name does not resolve.
-const DIALING_TIME_MAX: Nanos = Nanos::secs(30);
-const CALLERS_MAX: usize = 256;
+/// How often the session checks whether it is done.
+const POLL_INTERVAL: Nanos = Nanos::millis(20);
 
 pub(crate) struct HandshakeSession {
     peers: Peers,
     poll: Poll,
     waker: Arc<Waker>,
     exchange: HandshakeLog,
-}
-
-struct HandshakeLog {
-    /// `None` if this member has nothing to say about itself, because its identity cannot be read.
-    own: Option<Handshake>,
-    /// The handshakes of other members, in the order of arrival.
-    received: Vec<Handshake>,
-}
-
-impl HandshakePolicy for HandshakeLog {
-    fn greet(&self, _: DialTarget, _: &str) -> Option<Handshake> {
-        self.own.clone().map(Handshake::into_greeting)
-    }
-
-    fn respond(&self, _: &Handshake) -> Option<Handshake> {
-        self.own.clone()
-    }
-
-    fn receive(&mut self, Contact { other, dialed, certifies }: Contact<'_>) -> bool {
-        let has_capacity = dialed.is_some() || self.received.len() < CALLERS_MAX;
-        if has_capacity
-            && other.is_valid()
-            && (dialed.is_some() || certifies(other.address()))
-            && !self.received.contains(other)
-        {
-            self.received.push(other.clone());
-        }
-        false
-    }
 }
 
 impl HandshakeSession {
@@ -72,41 +40,34 @@ impl HandshakeSession {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), EventSource::Waker.token())?);
         listener.register(poll.registry(), EventSource::PeerListener.token())?;
-        let now = Clock::default().now();
-        let mut peers = Peers::new(own_id, &[].into(), options, listener, &waker, &Default::default(), now);
-        peers.handshakes.is_isolated = true;
-        Ok(Self { peers, poll, waker, exchange: HandshakeLog { own, received: Vec::new() } })
+        let mut peers = Peers::new(own_id, &[].into(), &[], options, listener, &waker, &Default::default());
+        isolate(&mut peers, Vec::new());
+        Ok(Self { peers, poll, waker, exchange: HandshakeLog::new(own) })
     }
 
     /// The valid handshakes of other members, in the order of arrival.
     pub(crate) fn received(&self) -> &[Handshake] {
-        &self.exchange.received
+        self.exchange.received()
     }
 
     /// The latest failure of TLS on a dialed connection.
     pub(crate) fn tls_failure(&self) -> Option<&str> {
-        self.peers.handshakes.tls_failure.as_deref()
+        self.peers.tls_failure()
     }
 
     /// Returns once every running member has had time to connect. `is_local` says that all are on this machine.
     pub(crate) fn wait_for_callers(&mut self, is_local: bool) -> io::Result<()> {
-        self.exchange_for(if is_local { LISTENING_TIME_ON_LOOPBACK } else { LISTENING_TIME })
+        let start = Clock::default().now();
+        let is_done = |peers: &Peers, now: Time| peers.links().has_listened_enough(now.since(start), is_local);
+        exchange_until(&mut self.peers, &mut self.poll, &mut self.exchange, is_done)
     }
 
     /// Dials `probes`, and sends `own` from now on. Returns when each has been dialed, and every running member has had
     /// time to connect. Earlier handshakes are dropped, because they may be outdated.
     pub(crate) fn query(&mut self, own: Handshake, probes: Vec<Probe>) -> io::Result<()> {
-        self.exchange = HandshakeLog { own: Some(own), received: Vec::new() };
-        self.peers.handshakes.probes = probes;
-        self.peers.set_members(Clock::default().now(), &[].into(), [].into(), true);
-        self.exchange_for(LISTENING_TIME)
-    }
-
-    fn exchange_for(&mut self, time: Nanos) -> io::Result<()> {
-        let start = Clock::default().now();
-        let is_done =
-            |peers: &Peers, now: Time| now >= start + time && peers.has_tried_all() || now >= start + DIALING_TIME_MAX;
-        self.peers.exchange_handshakes_until(&mut self.poll, &mut self.exchange, is_done)
+        self.exchange = HandshakeLog::new(Some(own));
+        isolate(&mut self.peers, probes);
+        self.wait_for_callers(false)
     }
 
     /// Keeps responding to handshakes while `work` runs. Fails if no thread can be started for `work`.
@@ -123,7 +84,7 @@ impl HandshakeSession {
             })?;
             // A worker that has panicked has not set the flag.
             let is_done = |_: &Peers, _| is_finished.load(Ordering::Acquire) || worker.is_finished();
-            if let Err(error) = peers.exchange_handshakes_until(poll, exchange, is_done) {
+            if let Err(error) = exchange_until(peers, poll, exchange, is_done) {
                 tracing::warn!(%error, "cannot respond to other members");
             }
             Ok(worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -136,4 +97,37 @@ impl HandshakeSession {
         listener.deregister(self.poll.registry())?;
         Ok(listener)
     }
+}
+
+fn isolate(peers: &mut Peers, probes: Vec<Probe>) {
+    let topology = LinkInput::Topology(Box::new(Topology::without_node(probes)));
+    peers.step(Clock::default().now(), topology, &mut VecDeque::new());
+}
+
+/// Exchanges handshakes until `is_done` returns true. Blocks.
+fn exchange_until(
+    peers: &mut Peers,
+    poller: &mut Poll,
+    log: &mut HandshakeLog,
+    is_done: impl Fn(&Peers, Time) -> bool,
+) -> io::Result<()> {
+    let mut events = Events::with_capacity(64);
+    let mut buffer = ReadBuffer::default();
+    let mut clock = Clock::default();
+    while !is_done(peers, clock.now()) {
+        let wait = if peers.has_pending_work() { Nanos::ZERO } else { POLL_INTERVAL };
+        poll(poller, &mut events, Some(wait.into()))?;
+        for event in &events {
+            match EventSource::from_token(event.token()) {
+                EventSource::Peer(number) => peers.record_readiness(number, event),
+                _ => peers.record_listener_readiness(),
+            }
+        }
+        let now = clock.now();
+        let unused = &mut VecDeque::new();
+        peers.connect_and_receive(now, poller.registry(), &mut buffer, unused);
+        peers.exchange_handshakes(now, log, unused);
+        peers.flush(now, unused);
+    }
+    Ok(())
 }

@@ -1,8 +1,11 @@
 //! Lets a new member that knows only peer addresses request the membership of the cluster from them.
 
-use super::peer_stream::{LinkEvent, PeerStream};
+use super::peer_stream::{PeerStream, StreamEvent};
 use crate::source::poll;
-use iosdb_core::{Addresses, Membership, Nanos, Options, message::ClusterQueryMessage};
+use iosdb_core::{
+    Addresses, Membership, Nanos, Options,
+    message::{ClusterQueryMessage, PeerAddress, PeerMessage},
+};
 use iosdb_net::{
     Pipe, ReadBuffer,
     clock::Clock,
@@ -16,7 +19,7 @@ use std::{error::Error, net::SocketAddr, time::Duration};
 const TIMEOUT: Nanos = Nanos::secs(3);
 
 /// Requests the membership from each of `members`, until one of them knows a leader. Also returns an error message for
-/// each member that sent no membership. Blocks.
+/// each address that sent no membership. Blocks.
 pub fn request_memberships(
     members: &[Addresses],
     tls: Option<&TlsSettings>,
@@ -24,16 +27,17 @@ pub fn request_memberships(
     let certificates = tls.map(|tls| Certificates::watch(tls.clone(), None)).transpose()?;
     let mut memberships = Vec::new();
     let mut failures = Vec::new();
-    for (peer, is_https) in
-        members.iter().filter_map(|addresses| Some((addresses.peer.as_ref()?, addresses.is_https())))
-    {
-        match send_request(
-            peer,
-            certificates.as_ref().filter(|certificates| certificates.dials_with_tls(peer, is_https)),
-        ) {
-            Ok(Some(membership)) => memberships.push(*membership),
-            Ok(None) => failures.push(format!("{peer} expects no member on the host of this peer certificate")),
-            Err(error) => failures.push(format!("{peer}: {error}")),
+    for member in members {
+        for PeerAddress { address, is_https } in PeerAddress::all_of(member) {
+            let uses_tls = |certificates: &&Certificates| certificates.dials_with_tls(&address, is_https == Some(true));
+            match send_request(&address, certificates.as_ref().filter(uses_tls)) {
+                Ok(Some(membership)) => {
+                    memberships.push(*membership);
+                    break;
+                }
+                Ok(None) => failures.push(format!("{address} expects no member on the host of this peer certificate")),
+                Err(error) => failures.push(format!("{address}: {error}")),
+            }
         }
         if memberships.last().is_some_and(|membership| membership.leader.is_some()) {
             break;
@@ -81,13 +85,13 @@ fn send_request_to(peer: &str, address: SocketAddr, certificates: Option<&Certif
             return Err(format!("its certificate is not valid for {}", host_of(peer)).into());
         }
         if let Some(ClusterQueryMessage::Membership(membership)) =
-            received.first().and_then(LinkEvent::as_cluster_query)
+            received.first().and_then(StreamEvent::as_cluster_query)
         {
             return Ok(membership.clone());
         }
         read?;
         if let Some(request) = request.take_if(|_| !stream.pipe.is_handshaking()) {
-            stream.push_cluster_query(request);
+            stream.push_message(&PeerMessage::ClusterQuery(Box::new(request)));
         }
         stream.pipe.flush()?;
     }

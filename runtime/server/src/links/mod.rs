@@ -1,6 +1,5 @@
-//! TCP connections between members.
+//! TCP connections between members. [`iosdb_core::links`] makes the decisions, and this module does the I/O.
 
-mod admission;
 pub(crate) mod handshake_session;
 pub(crate) mod joining;
 pub(crate) mod markers;

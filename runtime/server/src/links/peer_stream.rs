@@ -16,13 +16,13 @@ const UNSENT_BYTES_MAX: usize = 16 << 20;
 const HELLO_BYTES_MAX: usize = (10 << 10) + 10 * iosdb_core::BinaryInfo::NAMES_MAX;
 
 /// An event for the node.
-pub(super) enum LinkEvent {
+pub(super) enum StreamEvent {
     Message(PeerMessage),
     /// A bulk transfer on the link is making progress, and is not complete yet.
     Transferring,
 }
 
-impl LinkEvent {
+impl StreamEvent {
     pub(super) fn as_cluster_query(&self) -> Option<&ClusterQueryMessage> {
         if let Self::Message(PeerMessage::ClusterQuery(message)) = self { Some(message) } else { None }
     }
@@ -60,10 +60,9 @@ impl PeerStream {
         has_capacity
     }
 
-    /// Queues a short message for the driver at the other end, unless the queue is full.
-    pub(super) fn push_cluster_query(&mut self, message: ClusterQueryMessage) {
-        let message = PeerMessage::ClusterQuery(Box::new(message));
-        self.push_control(Encoder::default().encode(&message).expect("a short message fits into a frame"));
+    /// Queues a short message, unless the queue is full.
+    pub(super) fn push_message(&mut self, message: &PeerMessage) {
+        self.push_control(Encoder::default().encode(message).expect("a short message fits into a frame"));
     }
 
     /// Responds to a client that has connected to the peer port by mistake, before the connection is closed. The
@@ -113,7 +112,7 @@ impl PeerStream {
         now: Time,
         mut is_identified: bool,
         buffer: &mut ReadBuffer,
-        events: &mut Vec<LinkEvent>,
+        events: &mut Vec<StreamEvent>,
     ) -> Result<(), StreamError> {
         let Self { pipe, reader, outbox, bytes_before_hello, .. } = self;
         let mut acks_to_send = 0;
@@ -126,7 +125,7 @@ impl PeerStream {
                 let is_transferring = match received {
                     Received::Message(message) => {
                         is_identified |= matches!(message, PeerMessage::Hello(_));
-                        events.push(LinkEvent::Message(message));
+                        events.push(StreamEvent::Message(message));
                         false
                     }
                     _ if !is_identified => return Err(StreamError::Frame(FrameError::Chunk)),
@@ -137,7 +136,7 @@ impl PeerStream {
                     Received::Ack(ack) => outbox.on_ack(now, ack),
                 };
                 if is_transferring && !std::mem::replace(&mut transfer_reported, true) {
-                    events.push(LinkEvent::Transferring);
+                    events.push(StreamEvent::Transferring);
                 }
             }
             *bytes_before_hello += if is_identified { 0 } else { length };

@@ -21,9 +21,14 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// The `host:port` to connect to.
+    /// The `host:port` of the first URL.
     pub fn address(&self) -> String {
-        self.urls[0].split_once("://").expect("checked by the parser").1.to_owned()
+        self.addresses().next().expect("there is a URL")
+    }
+
+    /// The `host:port` of each URL.
+    pub fn addresses(&self) -> impl Iterator<Item = String> {
+        self.urls.iter().map(|url| url.split_once("://").expect("checked by the parser").1.to_owned())
     }
 
     pub fn is_https(&self) -> bool {

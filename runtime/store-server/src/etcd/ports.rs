@@ -250,7 +250,8 @@ impl Flags {
         }
         Ok(match self.initial_cluster() {
             Ok((id, InitialCluster(listed))) if listed[&id].is_https() => {
-                Plaintext::ToPeers(listed.values().filter(|peer| !peer.is_https()).map(|peer| peer.address()).collect())
+                let plaintext_peers = listed.values().filter(|peer| !peer.is_https());
+                Plaintext::ToPeers(plaintext_peers.flat_map(|peer| peer.addresses()).collect())
             }
             _ => Plaintext::Nowhere,
         })

@@ -37,7 +37,7 @@ pub(super) const TABLE: &[(FlagSupport, &str, &str)] = &[
     (Supported, "advertise-client-urls=http://localhost:2379",
         "The client URLs that the member list shows for this member"),
     (Supported, "listen-peer-urls=http://localhost:2380 initial-advertise-peer-urls=http://localhost:2380",
-        "The URLs for traffic between members. Other members connect to the first advertised URL"),
+        "The URLs for traffic between members. Other members try the advertised URLs in turn"),
     (Supported, "initial-cluster initial-cluster-state=new",
         "These flags apply when the data directory is empty. With `new`, the member creates a cluster with the listed \
          members. With `existing`, it joins a running cluster"),

@@ -65,6 +65,9 @@ pub(super) fn lifecycle_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     }
     let run = writer.now + 1000;
     (0..writer.rng.range(0, 3)).for_each(|_| writer.crash_or_isolation(run));
+    if writer.rng.one_in(4) {
+        writer.lose_first_network(run);
+    }
     format!("{}run {run}ms", writer.text).parse().expect("the lines are valid")
 }
 
@@ -107,6 +110,13 @@ impl PlanWriter<'_> {
         let event = self.pick_text(&["syncs", "writes", "sends Hello"]);
         let nth = self.rng.range(1, 40);
         self.text += &format!("when {machine} {event} nth={nth} {fault} for={time}ms\n");
+    }
+
+    /// Some machines can be reached only at their second peer URL from now on.
+    fn lose_first_network(&mut self, run: u64) {
+        self.now = self.rng.range(0, run);
+        let count = self.rng.range(1, self.members.len() as u64) as usize;
+        self.for_each_machine(&self.members.clone()[..count], "lose-network @", 0);
     }
 
     fn wipe_during_bootstrap(&mut self) {

@@ -15,11 +15,11 @@ use iosdb_config::shell_commands::{move_aside_command, program, quoted};
 use iosdb_core::{
     Addresses, ClusterId, NodeId, Revision,
     lifecycle::{Metadata, TakeoverRejection},
-    message::Quarantine,
+    message::{PeerAddress, Quarantine},
     recover::{RecoveryError, identity_in},
 };
 use iosdb_net::{
-    Port,
+    BoundSocket, Port,
     tls::{PeerRules, TlsSettings},
 };
 use iosdb_server::{
@@ -36,14 +36,9 @@ use std::{
 pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandError> {
     let (id, metadata) = open_data_directory(data)
         .map(|mut disk| (identity_in(&mut disk).ok().map(|identity| identity.node), disk.metadata()))?;
-    // Listen at this member's peer address, so that another member that takes over at the same time finds this one. If
-    // the address cannot be bound, for example because the directory was copied to another machine, any port is used.
-    let peer_address = id.and_then(|id| metadata.addresses.get(&id)?.peer.as_ref());
-    let address = peer_address.and_then(|address| TcpListener::bind(address).ok()?.local_addr().ok());
-    let socket = Port::tcp(address.map_or("127.0.0.1:0".to_owned(), |address| address.to_string())).bind("peers");
-    let socket = socket.map_err(|error| CommandError::server(ServerError::Listen(error)))?;
+    let sockets = bind_peer_addresses(id.and_then(|id| metadata.addresses.get(&id)))?;
     let to_command_error = |error| takeover_error(global, data, error);
-    let takeover = match Takeover::begin(&server_config(global, data, &metadata)?, Store::default(), vec![socket]) {
+    let takeover = match Takeover::begin(&server_config(global, data, &metadata)?, Store::default(), sockets) {
         // An earlier attempt has committed, and the member has not started since.
         Err(TakeoverError::Recovery(RecoveryError::NotBootstrapped(_))) if !metadata.ancestry.ancestors.is_empty() => {
             return report_already_done(global, data, id, &metadata);
@@ -87,6 +82,24 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     }
     print_rejoin_commands(data, id, &Metadata { former_roles, ..metadata });
     Ok(Exit::Ok)
+}
+
+/// Listens at this member's peer addresses, so that another member that takes over at the same time finds this one. If
+/// none can be bound, for example because the directory was copied to another machine, any port is used.
+fn bind_peer_addresses(own: Option<&Addresses>) -> Result<Vec<BoundSocket>, CommandError> {
+    let bind = |address: String| {
+        Port::tcp(address).bind("peers").map_err(|error| CommandError::server(ServerError::Listen(error)))
+    };
+    let mut sockets = Vec::new();
+    for peer in own.into_iter().flat_map(PeerAddress::all_of) {
+        if let Ok(address) = TcpListener::bind(&peer.address).and_then(|listener| listener.local_addr()) {
+            sockets.push(bind(address.to_string())?);
+        }
+    }
+    if sockets.is_empty() {
+        sockets.push(bind("127.0.0.1:0".to_owned())?);
+    }
+    Ok(sockets)
 }
 
 /// Reports that there is nothing to do, because the member is already a cluster of one.

@@ -62,6 +62,22 @@ impl Hosts {
 }
 
 #[test]
+fn a_bootstrap_a_join_and_a_takeover_reach_members_at_their_second_peer_url() {
+    let mut hosts = Hosts::new();
+    hosts.has_dead_urls = true;
+    let _members = [0, 1].map(|member| hosts.start(member, &[0, 1], ""));
+    hosts.write(0);
+    let added = hosts.add_voter(0, 2);
+    hosts.write(2);
+    hosts.await_metadata(2, &hosts.peer_url(1));
+    drop(added);
+
+    let _forced = hosts.start(2, &ALL, FORCE);
+    hosts.await_log(2, "--force-new-cluster was rejected");
+    assert_eq!(hosts.member_list(2).len(), 3);
+}
+
+#[test]
 fn a_forced_copy_becomes_a_separate_cluster_or_exits() {
     let hosts = Hosts::new();
     let [_first, _second, original] = hosts.start_cluster();

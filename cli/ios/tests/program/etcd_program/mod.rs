@@ -35,6 +35,8 @@ struct Hosts {
     root: tempfile::TempDir,
     hosts: [Ipv4Addr; 4],
     variables: &'static [(&'static str, &'static str)],
+    /// Whether each member advertises a URL at which nothing listens, before its [`Hosts::peer_url`].
+    has_dead_urls: bool,
 }
 
 impl Hosts {
@@ -42,7 +44,7 @@ impl Hosts {
         let root = tempfile::tempdir().unwrap();
         let hosts = [(); 4].map(|()| unique_loopback_address());
         write_certificates(root.path(), hosts.map(|host| host.to_string()).into());
-        Self { root, hosts, variables: &[] }
+        Self { root, hosts, variables: &[], has_dead_urls: false }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -60,6 +62,11 @@ impl Hosts {
         format!("https://{}:7100", self.hosts[member])
     }
 
+    fn advertised_peer_urls(&self, member: usize) -> Vec<String> {
+        let dead_url = self.has_dead_urls.then(|| format!("https://{}:7102", self.hosts[member]));
+        dead_url.into_iter().chain([self.peer_url(member)]).collect()
+    }
+
     /// The address at which a member serves clients without TLS.
     fn plaintext_address(&self, member: usize) -> SocketAddr {
         (self.hosts[member], 7300).into()
@@ -69,9 +76,11 @@ impl Hosts {
     fn start(&self, member: usize, cluster: &[usize], extra_flags: &str) -> Process {
         let host = self.hosts[member];
         let peer = self.peer_url(member);
-        let cluster: Vec<_> = cluster.iter().map(|peer_id| format!("m{peer_id}={}", self.peer_url(*peer_id))).collect();
+        let advertised = self.advertised_peer_urls(member).join(",");
+        let entries = |id: usize| self.advertised_peer_urls(id).into_iter().map(move |url| format!("m{id}={url}"));
+        let cluster: Vec<_> = cluster.iter().copied().flat_map(entries).collect();
         let mut command = self.command(&format!(
-            "--name m{member} --initial-cluster={} --initial-advertise-peer-urls {peer} \
+            "--name m{member} --initial-cluster={} --initial-advertise-peer-urls {advertised} \
              --listen-peer-urls https://{host}:7101,{peer} --advertise-client-urls https://{host}:7200 \
              --listen-client-urls https://{host}:7200,http://{host}:7300,unix://m{member}.sock \
              --cert-file cert --key-file key --trusted-ca-file ca \
@@ -109,7 +118,8 @@ impl Hosts {
 
     /// Adds `member` as a voter by a request to `existing_member`, starts it, and waits until it is ready.
     fn add_voter(&self, existing_member: usize, member: usize) -> Process {
-        self.call(existing_member, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, self.peer_url(member)));
+        let request = serde_json::json!({"peerURLs": self.advertised_peer_urls(member)});
+        self.call(existing_member, "cluster/member/add", &request.to_string());
         let process = self.start(member, &[existing_member, member], "--initial-cluster-state existing");
         eventually("the member votes", || get(self.plaintext_address(member), "/readyz").0 == 200);
         process

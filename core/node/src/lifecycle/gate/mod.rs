@@ -1,8 +1,7 @@
 //! Decides which connections reach the node, and when another cluster puts the node in quarantine.
 //!
-//! The dialer sends its [`Handshake`], and the other end responds with its own. If the [`Verdict`] on the response
-//! permits it, the dialer makes the connection its link, and its node sends `Hello`. The other end handles that `Hello`
-//! as its [`Route`](super::Route) says. The rules for a verdict are in [`verdict`].
+//! [`Links`](crate::links::Links) exchanges a [`Handshake`] on each connection, and makes it a link only if the
+//! [`Verdict`] on that handshake permits it. The rules for a verdict are in [`verdict`].
 //!
 //! The gate only withholds connections, pauses its node, and delays proposals. So no lost, late or false message can
 //! break agreement.
@@ -13,7 +12,7 @@ pub use verdict::{Contact, Verdict};
 
 use super::{JoinedLearner, Metadata, Probe, metadata::push_bounded};
 use crate::{
-    configuration::{address::Addresses, membership::Membership, role::ConfiguredRole},
+    configuration::{Reservation, address::Addresses, membership::Membership, role::ConfiguredRole},
     ids::{ClusterId, DataDirectoryId, NodeId, Revision},
     message::{
         AbandonmentStage, Handshake, HandshakeDetails, MemberState, PeerAddress, Quarantine, Relation, Report,
@@ -23,7 +22,7 @@ use crate::{
     service::{Service, origin::floor_for_revision},
     time::{Nanos, unix_time::UnixTime},
 };
-use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, vec, vec::Vec};
 
 const UNLINKED_PEERS_MAX: usize = 8;
 /// A peer without a link is reported for this long after its last connection.
@@ -50,6 +49,16 @@ struct UnlinkedPeer {
     handshake: Handshake,
 }
 
+/// The metadata has only the first address of a learner. Its reservation may have further ones.
+fn addresses_of_learner<S: Service>(node: &Node<S>, id: NodeId, learner: &JoinedLearner) -> Vec<PeerAddress> {
+    match node.membership().reservations.get(&id) {
+        Some(Reservation { addresses, .. }) if addresses.peer.as_ref() == Some(&learner.peer.address) => {
+            PeerAddress::all_of(addresses)
+        }
+        _ => vec![learner.peer.clone()],
+    }
+}
+
 impl Gate {
     pub fn new(metadata: Metadata) -> Self {
         Self { metadata, unlinked_peers: Vec::new(), roles: BTreeMap::new() }
@@ -62,7 +71,7 @@ impl Gate {
 
     /// The first message of a [`Probe`].
     pub fn greet_address<S: Service>(&self, node: &Node<S>, address: &str) -> Handshake {
-        self.handshake(node, &|_, addresses| addresses.peer.as_deref() == Some(address)).into_greeting()
+        self.handshake(node, &|_, addresses| addresses.has_peer_address(address)).into_greeting()
     }
 
     /// The response to a caller, whether it is admitted or not.
@@ -129,18 +138,19 @@ impl Gate {
         if let Some(Quarantine::TakenOver(_)) = self.metadata.quarantine {
             // Find out whether the other members have abandoned the takeover.
             let others = members.iter().filter(|(id, _)| **id != node.id());
-            return others.filter_map(|(_, addresses)| PeerAddress::of(addresses)).map(Probe::frequent).collect();
+            return others.flat_map(|(_, addresses)| PeerAddress::all_of(addresses)).map(Probe::frequent).collect();
         }
         if self.metadata.quarantine.is_some() || node.quarantine().is_some() {
             return Vec::new();
         }
         // An absent learner may have taken this cluster over.
         let absent_learners = self.metadata.learners.iter().filter(|(id, _)| !node.is_linked(**id));
-        let learners = absent_learners.map(|(_, JoinedLearner { peer, is_reserved })| {
-            if *is_reserved { Probe::frequent(peer.clone()) } else { Probe::occasional(peer.clone()) }
+        let learners = absent_learners.flat_map(|(id, learner)| {
+            let probe = if learner.is_reserved { Probe::frequent } else { Probe::occasional };
+            addresses_of_learner(node, *id, learner).into_iter().map(probe)
         });
         // The old cluster, or another successor of it, may run at the addresses that a takeover has left behind.
-        let left_behind = self.metadata.former_members.values().filter_map(PeerAddress::of).map(Probe::frequent);
+        let left_behind = self.metadata.former_members.values().flat_map(PeerAddress::all_of).map(Probe::frequent);
         // A response has no effect until this member has a cluster id, and the next occasional probe would come late.
         let has_cluster_id = node.status().cluster.is_some();
         let former_peers = self.metadata.former_peers.iter().filter(|_| has_cluster_id).cloned().map(Probe::occasional);
@@ -149,7 +159,7 @@ impl Gate {
         let mut probes: Vec<Probe> = Vec::new();
         for probe in learners.chain(left_behind).chain(former_peers) {
             let address = &probe.peer.address;
-            let is_member = members.values().chain(own).any(|member| member.peer.as_ref() == Some(address));
+            let is_member = members.values().chain(own).any(|member| member.has_peer_address(address));
             if !is_member && probes.iter().all(|known| known.peer.address != *address) {
                 probes.push(probe);
             }

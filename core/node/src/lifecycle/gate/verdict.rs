@@ -9,7 +9,7 @@
 //!   this one has taken over. So a rehearsal on a copy at other addresses stops nobody.
 //! - No operator has decided against the other cluster.
 
-use super::{Gate, UNLINKED_PEERS_MAX, UnlinkedPeer};
+use super::{Gate, UNLINKED_PEERS_MAX, UnlinkedPeer, addresses_of_learner};
 use crate::{
     configuration::address::Addresses,
     ids::{ClusterId, Revision},
@@ -186,7 +186,7 @@ impl Gate {
                 let members = node.addresses();
                 let mut expected = members.values().chain(self.metadata.former_members.values());
                 let is_former_peer = self.metadata.former_peers.iter().any(|peer| peer.address == address);
-                !is_former_peer || expected.any(|addresses| addresses.peer.as_deref() == Some(address))
+                !is_former_peer || expected.any(|addresses| addresses.has_peer_address(address))
             }
             None => contact.other.expected.is_some() || contact.other.ancestry.ancestors.is_empty(),
         }
@@ -210,13 +210,14 @@ impl Gate {
         let members = node.addresses();
         // A learner that is catching up has an old list of members, but has stored the current one when it joined.
         let mut members = members.values().chain(self.metadata.addresses.values());
-        members.any(|member| member.peer.as_deref() == Some(address))
-            || self.metadata.learners.values().any(|learner| learner.peer.address == address)
+        let mut learners =
+            self.metadata.learners.iter().flat_map(|(id, learner)| addresses_of_learner(node, *id, learner));
+        members.any(|member| member.has_peer_address(address)) || learners.any(|learner| learner.address == address)
     }
 
     /// Whether a member of a cluster that this one has taken over had this peer address.
     fn is_former_address(&self, address: &str) -> bool {
-        self.metadata.former_members.values().any(|member| member.peer.as_deref() == Some(address))
+        self.metadata.former_members.values().any(|member| member.has_peer_address(address))
             || self.metadata.former_peers.iter().any(|peer| peer.address == address)
     }
 

@@ -2,12 +2,13 @@
 
 mod unreachable;
 
-use super::peers::{HandshakePolicy, Peers, UNIDENTIFIED_MAX};
+use super::peers::Peers;
 use crate::source::EventSource;
 use bytes::Bytes;
 use iosdb_core::{
-    DataDirectoryId, Incarnation, Input, Nanos, NodeId, NodeSet, Options, Time, View,
-    lifecycle::{Contact, DialTarget},
+    Addresses, DataDirectoryId, Incarnation, Input, Nanos, NodeId, NodeSet, Options, Time, View,
+    lifecycle::Contact,
+    links::{DialTarget, HandshakePolicy, LinkInput, Topology, UNIDENTIFIED_MAX},
     message::{Body, ClientRequest, Handshake, Hello, PeerMessage},
     wire::{Chunk, Encoder, Framed},
 };
@@ -73,9 +74,12 @@ struct PeerSide {
     inputs: VecDeque<Input>,
 }
 
-impl HandshakePolicy for NodeId {
+/// The policy of a member that admits everybody.
+struct AdmitAll(NodeId);
+
+impl HandshakePolicy for AdmitAll {
     fn greet(&self, _: DialTarget, _: &str) -> Option<Handshake> {
-        Some(Handshake { node: *self, ..Handshake::default() })
+        Some(Handshake { node: self.0, ..Handshake::default() })
     }
 
     fn respond(&self, caller: &Handshake) -> Option<Handshake> {
@@ -97,9 +101,16 @@ impl PeerSide {
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), EventSource::Waker.token()).unwrap());
         let mut peers =
-            Peers::new(NodeId(id), addresses, &Options::default(), listener, &waker, &Default::default(), Time(1));
+            Peers::new(NodeId(id), addresses, &[], &Options::default(), listener, &waker, &Default::default());
         peers.listener().register(poll.registry(), EventSource::PeerListener.token()).unwrap();
-        Self { id: NodeId(id), poll, peers, inputs: VecDeque::new() }
+        let mut side = Self { id: NodeId(id), poll, peers, inputs: VecDeque::new() };
+        side.set_members(addresses.keys().map(|id| (*id, Addresses::default())).collect());
+        side
+    }
+
+    fn set_members(&mut self, members: BTreeMap<NodeId, Addresses>) {
+        let topology = Topology { members, is_voter: true, ..Topology::default() };
+        self.peers.step(Time(1), LinkInput::Topology(Box::new(topology)), &mut self.inputs);
     }
 
     /// One loop iteration. Sends a Hello on every new link, as the core does.
@@ -116,7 +127,7 @@ impl PeerSide {
         }
         let first_new = self.inputs.len();
         self.peers.connect_and_receive(now, self.poll.registry(), &mut ReadBuffer::default(), &mut self.inputs);
-        self.peers.exchange_handshake(now, &mut self.id, &mut self.inputs);
+        self.peers.exchange_handshakes(now, &mut AdmitAll(self.id), &mut self.inputs);
         for index in first_new..self.inputs.len() {
             if let Input::Link { peer, up: true } = self.inputs[index] {
                 self.send(peer, &hello(self.id));
@@ -219,7 +230,9 @@ fn members_whose_names_do_not_resolve_find_each_other_through_a_third() {
 fn messages_to_several_peers_reach_each_peer_in_order_and_without_loss() {
     let [mut leader, mut staying, mut leaving] = members();
     let mut now = Time(1);
-    run(&mut [&mut leader, &mut staying, &mut leaving], &mut now, |sides| sides[0].peers.link_count() == 2);
+    run(&mut [&mut leader, &mut staying, &mut leaving], &mut now, |sides| {
+        sides[0].peers.links().linked_peers().len() == 2
+    });
     let pre_vote =
         |round| PeerMessage::PreVote { view: View { round, node: NodeId(0) }, commit_index: Default::default() };
     let mut encoder = Encoder::default();
@@ -278,6 +291,23 @@ fn every_address_of_a_peers_name_is_tried() {
     assert_eq!(misconfigured.link_up_count(0), 0);
 }
 
+#[test]
+fn a_member_is_reached_at_its_second_peer_url() {
+    let (low_listener, low_address) = listener();
+    let (high_listener, _) = listener();
+    // The low member does not know the other one, so it never dials.
+    let mut low = PeerSide::new(0, &BTreeMap::new(), low_listener);
+    let mut high = PeerSide::new(1, &BTreeMap::new(), high_listener);
+    // A port that is bound, but does not listen, rejects connections.
+    let closed_port = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    closed_port.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    let closed_address = closed_port.local_addr().unwrap().as_socket().unwrap();
+    let peer_urls = vec![format!("http://{closed_address}"), format!("http://{low_address}")];
+    let addresses = Addresses { peer: Some(closed_address.to_string()), peer_urls, ..Addresses::default() };
+    high.set_members([(NodeId(0), addresses)].into());
+    run(&mut [&mut low, &mut high], &mut Time(1), |sides| sides[1].has_received(0, &hello(NodeId(0))));
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn connect_times_out_and_is_retried() {
@@ -307,7 +337,8 @@ fn broken_link_reconnects() {
         run(&mut [&mut low, &mut high], &mut now, |sides| matches!(sides[0].inputs.back(), Some(Input::Newcomer(_))));
         assert_eq!(low.link_down_count(1), links_lost);
         let Some(Input::Newcomer(hello)) = low.inputs.pop_back() else { unreachable!() };
-        low.peers.respond_to_newcomer(now, (hello.node, hello.start()), None, &mut low.inputs);
+        let admission = LinkInput::Newcomer { peer: hello.node, start: hello.start(), rejection: None };
+        low.peers.step(now, admission, &mut low.inputs);
     }
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_up_count(1) == 3 && sides[1].link_up_count(0) == 2);
     assert_eq!((low.link_down_count(1), high.link_down_count(0)), (2, 1));

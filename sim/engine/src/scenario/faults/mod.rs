@@ -296,6 +296,10 @@ faults! {
     /// Replaces the machine's data directory with the saved backup, as `etcdutl snapshot restore` does.
     "unpack" UnpackBackup { node: Target }
         example "lifecycle\nbackup leader\nunpack n0"
+    /// Disconnects the machine from the first of its two networks for the rest of the run. Its connections in that
+    /// network are reset, so the members must use their second peer URLs.
+    "lose-network" LoseNetwork { node: Target }
+        example "lifecycle\nlose-network n0"
 
     /// Overloads the cluster. The clients take turns starting large writes, without waiting for earlier writes to
     /// finish. `c0` takes part only if

@@ -18,7 +18,7 @@ pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> 
 /// work with it.
 pub(super) fn check_mode(action: &Action, scenario: &Scenario) -> Result<(), String> {
     match action.parts().map_or("", |(name, _)| name) {
-        "start" | "add" | "add-learner" | "takeover" | "backup" | "unpack" => {
+        "start" | "add" | "add-learner" | "takeover" | "backup" | "unpack" | "lose-network" => {
             check::require(scenario.is_fleet, || "this needs the line \"lifecycle\"".into())
         }
         "wait" | "expect leader" | "crash" | "crash all" | "restart" | "resume" | "partition" | "isolate" | "cut"

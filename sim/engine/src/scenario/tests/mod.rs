@@ -124,7 +124,7 @@ fn scenario_with_every_directive_round_trips() {
     assert_eq!(scenario.to_string(), text);
     let operator = "at 1s start n0 new n0 n1 token=7 opening=2s moved renamed force repeat\n\
          at 1s add n1\nat 1s add-learner n1\n\
-         at 1s takeover n0\nat 1s backup n0\nat 1s unpack n0\n";
+         at 1s takeover n0\nat 1s backup n0\nat 1s unpack n0\nat 1s lose-network n0\n";
     let printed = format!("lifecycle\n{operator}").parse::<Scenario>().unwrap().to_string();
     assert!(printed.contains(operator), "{printed}");
     let text = text + operator;

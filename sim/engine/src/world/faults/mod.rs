@@ -86,7 +86,8 @@ fn fault_of(action: &Action) -> Option<&dyn Fault> {
         | Action::AddLearner(_)
         | Action::TakeOver(_)
         | Action::SaveBackup(_)
-        | Action::UnpackBackup(_) => unreachable!("only a fleet has such lines"),
+        | Action::UnpackBackup(_)
+        | Action::LoseNetwork(_) => unreachable!("only a fleet has such lines"),
         Action::Crash(fault) => fault,
         Action::CrashAll(fault) => fault,
         Action::Stop(fault) => fault,

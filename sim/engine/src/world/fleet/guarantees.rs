@@ -229,8 +229,8 @@ impl World {
         let Some(cluster) = self.cluster_at(machine_id) else { return };
         self.track_contacts(machine_id, cluster);
         self.check_service(machine_id, cluster);
-        let driver = self.driver(machine_id);
-        let has_joined_original = driver.contacts.copy_of == Some(cluster) && !driver.links.is_empty();
+        let has_link = self.links_at(machine_id).is_some_and(|links| !links.linked_peers().is_empty());
+        let has_joined_original = self.driver(machine_id).contacts.copy_of == Some(cluster) && has_link;
         self.require(Oracle::Lifecycle, !has_joined_original, || {
             format!("the copy on {machine_id} was forced to be a new cluster, but is connected to its original")
         });
@@ -330,7 +330,7 @@ impl World {
         let driver = self.machine(other).driver.as_ref()?;
         let directory = &self.machine(other).image.directory;
         let identity = identity_in(&mut &self.processes[usize::from(other.0)].disk).ok()?;
-        let is_up = driver.gate.is_some() || matches!(driver.start.stage, Stage::Opening(_));
+        let is_up = driver.gate.is_some() || matches!(driver.start.stage, Stage::Opening);
         let is_known = self.is_fellow(survivor, other) && self.is_at_own_address(other);
         let is_voter = write.disks.get(&identity.node) == Some(&identity.directory_id)
             && identity.promised > View::ZERO

@@ -11,13 +11,15 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `startup` | performs the steps of [`Startup`](iosdb_core::lifecycle::Startup), and takeovers |
-//! | `sockets` | connections, as the real driver makes them with its [`Gate`] and its [`Dialer`] |
+//! | `sockets` | the TCP connections between machines |
+//! | `links` | performs the steps of a process's [`Links`](iosdb_core::links::Links) and [`Gate`] |
 //! | `node` | the loop around a node, and its client |
 //! | `operator` | restores service after the plan, using only what members report |
 //! | `guarantees` | the oracles for what users need after a disaster |
 //! | `rules` | the oracles for reads, quarantines and links |
 
 mod guarantees;
+mod links;
 mod node;
 mod operator;
 mod rules;
@@ -42,11 +44,11 @@ use crate::{
 };
 use iosdb_core::{
     Addresses, Epoch, Input, Nanos, Node, NodeId, NodeSet, Time, UnixTime,
-    lifecycle::{Dialer, Gate, Metadata, Probe},
+    lifecycle::{Gate, Metadata},
     recover::identity_in,
     service,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// How often a process checks its connections.
 const TICK: Nanos = Nanos::millis(250);
@@ -72,6 +74,8 @@ struct Machine {
     copy: Option<(MachineImage, SimDisk)>,
     /// `None` while no process runs.
     driver: Option<Driver>,
+    /// Whether the machine has lost the first of its two networks.
+    has_lost_network: bool,
 }
 
 /// What a copy of a machine, such as a VM snapshot, contains in addition to the journal.
@@ -101,13 +105,8 @@ struct Driver {
     /// Present once the node is open.
     gate: Option<Gate>,
     sockets: BTreeSet<usize>,
-    links: BTreeMap<NodeId, usize>,
-    /// Present once the node is open, and while a takeover queries the other members.
-    dialer: Option<Dialer>,
-    /// The targets that `dialer` has: the machine at the address of each member, and the probes.
-    dial_targets: (BTreeMap<NodeId, NodeId>, Vec<Probe>),
-    /// The earliest time for which a [`FleetStep::Dial`] is queued.
-    dial_scheduled_at: Option<Time>,
+    /// Present while the process listens for peers.
+    port: Option<links::PeerPort>,
     /// The node's epoch when the gate last observed it.
     observed_epoch: Epoch,
     ticks: u64,
@@ -120,7 +119,7 @@ struct Driver {
 pub enum FleetStep {
     Startup,
     Tick,
-    Dial,
+    WakeLinks,
     StoreMetadata,
     Arrive { socket: usize, message_id: MessageId, frame: Box<sockets::Frame> },
 }
@@ -133,7 +132,12 @@ impl MachineImage {
 }
 
 fn addresses_of(machine: NodeId) -> Addresses {
-    Addresses { peer: Some(machine.to_string()), name: Some(machine.to_string()), ..Addresses::default() }
+    Addresses {
+        peer: Some(machine.to_string()),
+        name: Some(machine.to_string()),
+        peer_urls: vec![format!("http://{machine}"), format!("http://{machine}{}", sockets::SECOND_NETWORK_SUFFIX)],
+        ..Addresses::default()
+    }
 }
 
 fn machine_at(addresses: &Addresses) -> Option<NodeId> {
@@ -150,6 +154,7 @@ impl World {
                 image: MachineImage { address, name: address, command, directory: DataDirectory::default() },
                 copy: None,
                 driver: None,
+                has_lost_network: false,
             }
         };
         self.fleet = Fleet { machines: self.machine_ids().map(machine).collect(), ..Fleet::default() };
@@ -191,7 +196,7 @@ impl World {
                 FleetStep::Arrive { socket, message_id, frame } => self.on_frame_arrival(socket, message_id, *frame),
                 _ if self.incarnation_of(machine_id) != incarnation || !self.has_process(machine_id) => {}
                 FleetStep::Startup => self.continue_startup(machine_id),
-                FleetStep::Dial => self.dial_due_targets(machine_id),
+                FleetStep::WakeLinks => self.wake_links(machine_id),
                 FleetStep::Tick => self.tick_process(machine_id),
                 FleetStep::StoreMetadata => {
                     self.directory(machine_id).metadata =
@@ -211,7 +216,8 @@ impl World {
         self.check_machine(machine_id);
         self.check_guarantees(machine_id);
         let is_second = self.driver(machine_id).ticks.is_multiple_of(TICKS_PER_SECOND);
-        self.maintain_sockets(machine_id, is_second);
+        self.maintain_sockets(machine_id);
+        self.observe_members(machine_id, is_second);
         if is_second {
             self.read_and_write(machine_id);
         }
@@ -246,6 +252,7 @@ impl World {
             Action::StartMember(start) => self.start_with_command(machine_id, start.command),
             Action::TakeOver(_) => self.run_takeover_command(machine_id),
             Action::WipeDisk(_) => self.wipe_directory(machine_id),
+            Action::LoseNetwork(_) => self.lose_first_network(machine_id),
             Action::SaveBackup(_) => {
                 self.fleet.backup = self.open_survivor(machine_id).map(|survivor| survivor.into_successor().1);
                 return Some(self.fleet.backup.is_some());
@@ -330,8 +337,7 @@ impl World {
                 ) as usize
             });
         }
-        self.driver(machine_id).dialer = None;
-        self.close_sockets(machine_id, lost_power);
+        self.close_port(machine_id, lost_power);
         self.fleet.machines[usize::from(machine_id.0)].driver = None;
     }
 

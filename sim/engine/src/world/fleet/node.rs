@@ -16,6 +16,7 @@ use iosdb_checker::history::Outcome;
 use iosdb_core::{
     ConnectionId, DiskAction, DiskResult, Input, Nanos, Node, NodeEvent, NodeId, NodeSet, OpId, Output, ReadDisk,
     Sequence, Time,
+    links::LinkInput,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode},
 };
 use iosdb_store::{Keys, Operation, Watch, encode_list};
@@ -68,11 +69,8 @@ impl World {
                 world.perform_output(machine_id, output)
             });
         }
-        if is_quarantined && !was_quarantined {
-            self.close_sockets(machine_id, false);
-        }
         if is_quarantined != was_quarantined {
-            self.update_dial_targets(machine_id);
+            self.update_topology(machine_id);
         }
         self.schedule_node_timer(machine_id);
     }
@@ -85,7 +83,7 @@ impl World {
             }),
             Output::Reply { connection, response } => self.handle_response(machine_id, connection, &response),
             Output::Newcomer { peer, start, rejection } => {
-                self.respond_to_newcomer(machine_id, (peer, start), rejection)
+                self.step_links(machine_id, LinkInput::Newcomer { peer, start, rejection })
             }
             Output::Event(node_event) => {
                 let event = |(kind, view, index)| ProtocolEvent { view, index, ..event_at(machine_id, kind) };

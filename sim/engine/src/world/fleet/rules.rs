@@ -314,10 +314,9 @@ impl World {
     /// from dialing that address.
     fn dialed_voter(&self, from: NodeId, to: NodeId) -> Option<DataDirectoryId> {
         let node = self.active_node(from)?;
-        let driver = self.machine(from).driver.as_ref()?;
-        let (members, _) = &driver.dial_targets;
-        let (id, _) = members.iter().find(|(id, machine_id)| **machine_id == to && !driver.links.contains_key(id))?;
-        let voter = node.membership().voters.remove(id).filter(|entry| machine_at(&entry.addresses) == Some(to))?;
+        let is_dialed = |id: NodeId| id != node.id() && self.linked_socket(from, id).is_none();
+        let mut voters = node.membership().voters.into_iter();
+        let (_, voter) = voters.find(|(id, voter)| is_dialed(*id) && machine_at(&voter.addresses) == Some(to))?;
         (!self.has_broken_socket(from, to)).then_some(voter.nonce)
     }
 
@@ -360,7 +359,7 @@ impl World {
         let replaces = self.directory_history(machine_id).began_empty
             && is_newly_bootstrapped
             && self.machine(machine_id).image.address == machine_id
-            && !matches!(stage_at(machine_id)?, Stage::Opening(_))
+            && !matches!(stage_at(machine_id)?, Stage::Opening)
             && self.token_at(machine_id) == self.token_at(other)
             && other_status.view > View::ZERO
             && self.dialed_voter(other, machine_id).is_some_and(|voter| voter != self.directory_id_at(machine_id));

@@ -17,23 +17,19 @@ use iosdb_core::{
     lifecycle::{
         Contents, Gate, Intent, Joiner, Metadata, StartRejection, Startup, Step, Survivor, TakeoverRejection, WhenEmpty,
     },
+    links::LISTENING_TIME,
     message::Handshake,
     recover::{SurvivingDisk, identity_in},
     service::Machine,
 };
 use std::{collections::BTreeMap, mem};
 
-/// How long a member listens for an existing cluster before a bootstrap, and how long it queries its peers before a
-/// takeover.
-const LISTEN_TIME: Nanos = Nanos::millis(2500);
 const REPLACE_AFTER: Nanos = Nanos::secs(1);
 
 #[derive(Default)]
 pub(super) struct StartupProgress {
     startup: Startup,
     pub stage: Stage,
-    /// The latest handshake from each machine in this stage.
-    pub handshakes: BTreeMap<NodeId, Handshake>,
 }
 
 #[derive(Default)]
@@ -41,21 +37,10 @@ pub(super) enum Stage {
     #[default]
     Deciding,
     Listening,
-    /// The node reads its data directory. The field is its response to callers.
-    Opening(Box<Handshake>),
+    /// The node reads its data directory.
+    Opening,
     Requesting(Box<Survivor<AnyService>>),
     Sealed(Box<Survivor<AnyService>>),
-}
-
-impl StartupProgress {
-    /// The response to a caller in this stage, if there is one.
-    pub(super) fn own_handshake(&self) -> Option<Handshake> {
-        match &self.stage {
-            Stage::Deciding | Stage::Listening => None,
-            Stage::Opening(handshake) => Some(Handshake::clone(handshake)),
-            Stage::Requesting(survivor) | Stage::Sealed(survivor) => Some(survivor.handshake.clone()),
-        }
-    }
 }
 
 fn genesis_of(metadata: &Metadata) -> Configuration {
@@ -127,13 +112,21 @@ impl World {
     }
 
     pub(super) fn continue_startup(&mut self, machine_id: NodeId) {
-        self.driver(machine_id).dialer = None;
-        self.close_sockets(machine_id, false);
+        let now = self.now();
+        let driver = self.driver(machine_id);
+        if matches!(driver.start.stage, Stage::Listening | Stage::Requesting(_))
+            && driver
+                .port
+                .as_ref()
+                .is_some_and(|port| !port.links.has_listened_enough(now.since(port.opened_at), false))
+        {
+            return self.schedule_fleet_step(STEP_TIME, machine_id, FleetStep::Startup);
+        }
+        let handshakes = self.close_port(machine_id, false).map_or_else(Vec::new, |port| port.log.received().to_vec());
         let start = &mut self.driver(machine_id).start;
-        let handshakes: Vec<_> = mem::take(&mut start.handshakes).into_values().collect();
         match mem::take(&mut start.stage) {
             Stage::Deciding => return self.take_startup_step(machine_id),
-            Stage::Opening(_) => return self.open_node(machine_id),
+            Stage::Opening => return self.open_node(machine_id),
             Stage::Listening => start.startup.heard(handshakes),
             Stage::Requesting(survivor) => self.decide_takeover(machine_id, survivor, &handshakes),
             Stage::Sealed(survivor) => self.commit_takeover(machine_id, *survivor),
@@ -159,8 +152,8 @@ impl World {
             }
             Ok(Step::Start) => match (&contents, self.machine(machine_id).image.command.opening) {
                 (Contents::Disk(Some(identity), metadata), Some(opening_time)) => {
-                    let handshake = metadata.starting_handshake(identity);
-                    self.driver(machine_id).start.stage = Stage::Opening(Box::new(handshake));
+                    self.open_port_without_node(machine_id, Some(metadata.starting_handshake(identity)), Vec::new());
+                    self.driver(machine_id).start.stage = Stage::Opening;
                     delay = opening_time;
                 }
                 _ => return self.open_node(machine_id),
@@ -186,8 +179,9 @@ impl World {
                 });
             }
             Ok(Step::Listen) => {
+                self.open_port_without_node(machine_id, None, Vec::new());
                 self.driver(machine_id).start.stage = Stage::Listening;
-                delay = LISTEN_TIME;
+                delay = LISTENING_TIME;
             }
             Ok(Step::Store(metadata)) => {
                 let is_forced = self.machine(machine_id).image.command.is_forced;
@@ -344,7 +338,7 @@ impl World {
         if image.command.is_moved
             && let Some(own) = metadata.addresses.get_mut(&disk.identity.node)
         {
-            own.peer = image.own_addresses().peer;
+            Addresses { peer: own.peer, peer_urls: own.peer_urls, .. } = image.own_addresses();
         }
         Survivor::new(disk, &genesis_of(&metadata), metadata).ok()
     }
@@ -355,10 +349,10 @@ impl World {
             self.trace_machine(machine_id, "no takeover", || "has no cluster to take over".into());
             return STEP_TIME;
         };
-        self.set_dial_targets(machine_id, survivor.handshake.node, BTreeMap::new(), survivor.probes());
+        self.open_port_without_node(machine_id, Some(survivor.handshake.clone()), survivor.probes());
         self.driver(machine_id).start.stage = Stage::Requesting(Box::new(survivor));
         self.trace_machine(machine_id, "asks", || "asks the other members whether it may take over".into());
-        LISTEN_TIME
+        LISTENING_TIME
     }
 
     fn decide_takeover(&mut self, machine_id: NodeId, survivor: Box<Survivor<AnyService>>, handshakes: &[Handshake]) {
@@ -373,6 +367,7 @@ impl World {
         self.check_seal(machine_id);
         let disk = &mut self.processes[usize::from(machine_id.0)].disk;
         journal::seal(disk).expect("the disk is undamaged").into_iter().for_each(|action| disk.apply_now(action));
+        self.open_port_without_node(machine_id, Some(survivor.handshake.clone()), Vec::new());
         self.driver(machine_id).start.stage = Stage::Sealed(survivor);
         self.trace_machine(machine_id, "sealed", || "seals its disk".into());
     }
@@ -413,7 +408,7 @@ impl World {
         let mut addresses = BTreeMap::from([(id, own_addresses)]);
         metadata.complete_addresses(id, &mut addresses);
         let replace_after = (command.mode == Mode::Auto).then_some(REPLACE_AFTER);
-        let options = Options { addresses, replace_after, ..self.scenario.cluster.options.clone() };
+        let options = Options { addresses: addresses.clone(), replace_after, ..self.scenario.cluster.options.clone() };
         let config = NodeConfig { node: id, configuration: genesis_of(&metadata), options };
         match Node::open(config, AnyService::default(), seed, process.clock.read(now), &mut process.disk) {
             Err(error) if is_sealed => self.reject_start(machine_id, error.to_string()),
@@ -424,12 +419,13 @@ impl World {
                 let quarantine = metadata.quarantine.clone();
                 let revision_floor = metadata.revision_floor();
                 self.driver(machine_id).gate = Some(Gate::new(metadata));
+                self.open_port(machine_id, id, &addresses);
                 if let Some(floor) = revision_floor {
                     self.feed_input(machine_id, Input::RevisionFloor(floor));
                 }
                 self.feed_input(machine_id, Input::Quarantine(quarantine));
                 self.check_opened(machine_id);
-                self.maintain_sockets(machine_id, true);
+                self.observe_members(machine_id, true);
             }
         }
     }

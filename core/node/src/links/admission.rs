@@ -2,7 +2,7 @@
 //!
 //! A link carries the whole log, so a certificate from the right authority is not enough. A peer that claims an id
 //! needs a certificate for one of these hosts:
-//! - The host of that id in the cluster's configuration. A replacement disk on that host may connect too.
+//! - A host of that id in the cluster's configuration. A replacement disk on that host may connect too.
 //! - The host that the id had before a membership change, until the change is complete and [`GRACE_PERIOD`] has passed.
 //!   A removed member keeps its links for two reasons: the new members may need its log, and it must learn of its
 //!   removal in order to stop.
@@ -15,23 +15,31 @@
 //! - Both the name of that id and the IP address of the connection, if the member runs with etcd's flags. Its
 //!   installer may move it first, and then update its URL through the member itself. etcd checks only the IP address.
 //!
-//! Here, a [reservation](iosdb_core::Reservation) counts as a member.
+//! Here, a [reservation](crate::Reservation) counts as a member.
 
-use iosdb_core::{Nanos, NodeId, Time};
-use iosdb_net::names::host_of;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+use super::Topology;
+use crate::{
+    configuration::address::host_of,
+    ids::NodeId,
+    message::PeerAddress,
+    time::{Nanos, Time},
 };
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use core::{mem, net::IpAddr};
 
 /// Grace period during which a member may still connect after its removal is complete.
 const GRACE_PERIOD: Nanos = Nanos::secs(3);
 
 pub(super) struct Admission {
     /// The addresses in this member's configuration file.
-    configured_addresses: BTreeMap<NodeId, String>,
-    /// The addresses of the members in this epoch.
-    members: BTreeMap<NodeId, String>,
+    configured_addresses: BTreeMap<NodeId, Vec<PeerAddress>>,
+    /// The addresses of the members in this epoch. No list is empty.
+    members: BTreeMap<NodeId, Vec<PeerAddress>>,
     /// The addresses that recent membership changes have removed.
     former_addresses: BTreeSet<(NodeId, String)>,
     /// When `former_addresses` is cleared. `None` until the change is complete.
@@ -40,37 +48,48 @@ pub(super) struct Admission {
     /// Becomes true, and stays true, once this member is caught up while no membership change is in progress.
     /// From then on the member sees every change, so `former_addresses` gets every removed address.
     has_settled: bool,
-    pub(super) is_catching_up: bool,
+    is_catching_up: bool,
     /// The hosts from the setting `admit_hosts`. They may claim any id.
-    pub(super) extra_hosts: Vec<String>,
+    extra_hosts: Vec<String>,
     /// The names of the members that run with etcd's flags.
-    pub(super) names: BTreeMap<NodeId, String>,
+    names: BTreeMap<NodeId, String>,
 }
 
 impl Admission {
-    /// Admits no member until [`Admission::set_members`].
-    pub(super) fn new(configured_addresses: BTreeMap<NodeId, String>) -> Self {
+    /// Admits no member until [`Admission::set_topology`].
+    pub(super) fn new(configured_addresses: &BTreeMap<NodeId, Vec<PeerAddress>>, extra_hosts: Vec<String>) -> Self {
         Self {
-            configured_addresses,
+            configured_addresses: configured_addresses.clone(),
             members: BTreeMap::new(),
             former_addresses: BTreeSet::new(),
             grace_ends_at: None,
             is_changing: false,
             has_settled: false,
             is_catching_up: false,
-            extra_hosts: Vec::new(),
+            extra_hosts,
             names: BTreeMap::new(),
         }
     }
 
     /// Sets the members of this epoch. A missing address is taken from the configuration file.
-    pub(super) fn set_members(&mut self, members: &BTreeMap<NodeId, Option<String>>) {
-        let address = |id, recorded: &Option<String>| recorded.as_ref().or(self.configured_addresses.get(&id)).cloned();
-        let new = members.iter().filter_map(|(id, recorded)| Some((*id, address(*id, recorded)?))).collect();
-        let old = std::mem::replace(&mut self.members, new);
-        for removed in old.into_iter().filter(|(id, address)| self.members.get(id) != Some(address)) {
-            self.former_addresses.insert(removed);
-            self.grace_ends_at = None;
+    pub(super) fn set_topology(&mut self, topology: &Topology) {
+        self.is_catching_up = topology.is_catching_up;
+        self.names = topology.members.iter().filter_map(|(id, member)| Some((*id, member.name.clone()?))).collect();
+        let mut members = BTreeMap::new();
+        for (id, member) in topology.reservations.iter().chain(&topology.members) {
+            let recorded = Some(PeerAddress::all_of(member)).filter(|addresses| !addresses.is_empty());
+            match recorded.or_else(|| self.configured_addresses.get(id).cloned()) {
+                Some(addresses) => members.insert(*id, addresses),
+                None => members.remove(id),
+            };
+        }
+        for (id, old_addresses) in mem::replace(&mut self.members, members) {
+            for PeerAddress { address, .. } in old_addresses {
+                if !self.members.get(&id).into_iter().flatten().any(|current| current.address == address) {
+                    self.former_addresses.insert((id, address));
+                    self.grace_ends_at = None;
+                }
+            }
         }
     }
 
@@ -85,7 +104,7 @@ impl Admission {
 
     /// Whether a certificate covers the host of any member.
     pub(super) fn knows_host(&self, is_valid_for: impl Fn(&str) -> bool) -> bool {
-        self.members.values().any(|address| is_valid_for(host_of(address)))
+        self.members.values().flatten().any(|member| is_valid_for(host_of(&member.address)))
     }
 
     /// Checks a peer that connects from `ip` and claims the id `peer`. `is_valid_for` says whether its certificate
@@ -96,24 +115,19 @@ impl Admission {
             .configured_addresses
             .get(&peer)
             .filter(|_| self.is_changing && !self.has_settled || self.is_catching_up);
-        let hosts = self
-            .members
-            .get(&peer)
-            .into_iter()
-            .chain(former)
-            .chain(configured_addresses)
-            .map(|address| host_of(address));
+        let current = self.members.get(&peer).into_iter().chain(configured_addresses).flatten();
+        let hosts = current.map(|member| &member.address).chain(former).map(|address| host_of(address));
         let name = self.names.get(&peer).filter(|_| self.members.contains_key(&peer));
         let has_moved = || name.is_some_and(|name| is_valid_for(name)) && is_valid_for(&ip.to_canonical().to_string());
         if hosts.chain(self.extra_hosts.iter().map(String::as_str)).any(&is_valid_for) || has_moved() {
             return Ok(());
         }
         Err(match self.members.get(&peer) {
-            Some(address) => format!(
+            Some(addresses) => format!(
                 "its certificate is not valid for {}, the host of {peer}. If {peer} has moved, run `ios member move` \
                  or `etcdctl member update`. If all other members have moved while this member was down, start \
                  this member once with IOS_NODE_ADMIT_HOSTS=\"['HOST', 'HOST']\"",
-                host_of(address)
+                host_of(&addresses[0].address)
             ),
             None => format!("{peer} is not a member. To let it join: ios member reserve {} --peer HOST:PORT", peer.0),
         })
@@ -123,16 +137,24 @@ impl Admission {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Addresses;
+    use alloc::{borrow::ToOwned, vec};
 
-    fn members(all: &[(u8, Option<&str>)]) -> BTreeMap<NodeId, Option<String>> {
-        all.iter().map(|(id, host)| (NodeId(*id), host.map(|host| format!("{host}:1")))).collect()
+    fn members(all: &[(u8, Option<&str>)]) -> Topology {
+        let addresses =
+            |host: Option<&str>| Addresses { peer: host.map(|host| format!("{host}:1")), ..Addresses::default() };
+        Topology {
+            members: all.iter().map(|(id, host)| (NodeId(*id), addresses(*host))).collect(),
+            ..Topology::default()
+        }
     }
 
     /// A voter whose file lists the hosts a, b and c, although only a and b are members.
     fn voter() -> Admission {
-        let configured_addresses = (0..).map(NodeId).zip(["a:1", "b:1", "c:1"].map(str::to_owned));
-        let mut admission = Admission::new(configured_addresses.collect());
-        admission.set_members(&members(&[(0, None), (1, None)]));
+        let addresses =
+            ["a:1", "b:1", "c:1"].map(|address| vec![PeerAddress { address: address.into(), is_https: None }]);
+        let mut admission = Admission::new(&(0..).map(NodeId).zip(addresses).collect(), Vec::new());
+        admission.set_topology(&members(&[(0, None), (1, None)]));
         admission
     }
 
@@ -144,6 +166,16 @@ mod tests {
     fn voter_accepts_only_hosts_of_members() {
         let verdicts = [(1, "b"), (1, "a"), (2, "c"), (7, "b")].map(|(id, host)| admits(&voter(), id, host));
         assert_eq!(verdicts, [true, false, false, false]);
+    }
+
+    #[test]
+    fn the_host_of_each_peer_url_is_admitted() {
+        let mut topology = members(&[(0, None), (1, Some("b"))]);
+        topology.members.get_mut(&NodeId(1)).unwrap().peer_urls = vec!["https://b:1".into(), "https://second:1".into()];
+        let mut admission = voter();
+        admission.set_topology(&topology);
+        assert!(admits(&admission, 1, "b") && admits(&admission, 1, "second") && !admits(&admission, 0, "second"));
+        assert!(admission.knows_host(|host| host == "second"));
     }
 
     #[test]
@@ -184,7 +216,7 @@ mod tests {
             let mut admission = voter();
             let completed_at = Time(1) + Nanos::secs(999);
             admission.set_membership_changing(Time(1), false);
-            admission.set_members(&new_members);
+            admission.set_topology(&new_members);
             for (now, is_changing, expected) in
                 [(Time(2), true, true), (completed_at, false, true), (completed_at + GRACE_PERIOD, false, false)]
             {
