@@ -13,9 +13,6 @@ use std::collections::VecDeque;
 const CHECK_INTERVAL: Nanos = Nanos::millis(100);
 /// The revision is sampled this many times within [`Retention::time`].
 const SAMPLES_PER_RETENTION: u64 = 64;
-/// However small the quota is, it leaves this much to the history. That is enough for two writes of the default maximum
-/// size, so that a single write does not cancel every watch.
-const HISTORY_BYTES_MIN: u64 = 4 << 20;
 
 /// How much history a member keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,7 +42,7 @@ impl Retention {
     pub(crate) fn history_bytes_max(&self, state_bytes: u64) -> u64 {
         let by_memory = self.store_bytes.saturating_sub(state_bytes).max(self.store_bytes / Capacity::HISTORY_DIVISOR);
         let Some(quota) = self.quota_bytes else { return by_memory };
-        let guaranteed = (Capacity::service_bytes_for(quota) / Capacity::HISTORY_DIVISOR).max(HISTORY_BYTES_MIN);
+        let guaranteed = Capacity::history_bytes_min(quota);
         // An eighth is left for the writes during a compaction, and for compacted changes that are still in memory.
         by_memory.min((quota - quota / 8).saturating_sub(state_bytes).max(guaranteed))
     }
@@ -81,6 +78,8 @@ pub(crate) struct Compactor {
     counts: [u64; 2],
     /// The size above which the history is compacted, as of the last check.
     history_bytes_max: u64,
+    /// The size of the history that fits beside the member's clients.
+    pub spare_bytes: u64,
 }
 
 impl Compactor {
@@ -93,6 +92,7 @@ impl Compactor {
             retry_at: Time::ZERO,
             counts: [0; 2],
             history_bytes_max: retention.history_bytes_max(0),
+            spare_bytes: u64::MAX,
         }
     }
 
@@ -114,7 +114,7 @@ impl Compactor {
         // Until its cluster is upgraded, a member has less capacity than its memory allows.
         let present_bytes = member.capacity_bytes.map_or(u64::MAX, Retention::store_bytes_for);
         let retention = Retention { store_bytes: self.retention.store_bytes.min(present_bytes), ..self.retention };
-        self.history_bytes_max = retention.history_bytes_max(member.usage.state.used);
+        self.history_bytes_max = retention.history_bytes_max(member.usage.state.used).min(self.spare_bytes);
         let expired = self.sample(now, member.status.revision);
         if self.in_flight_cause.is_some()
             || now < self.retry_at

@@ -10,6 +10,7 @@ use crate::{
     transport::{CloseReason, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
+pub use iosdb_core::connections::Scope;
 use iosdb_core::{Caller, Nanos, Time};
 use std::{collections::BTreeSet, rc::Rc};
 
@@ -17,17 +18,6 @@ use std::{collections::BTreeSet, rc::Rc};
 const HTTP2_PREFIX: &[u8] = b"PRI";
 /// The preface that an HTTP/2 client sends before its first frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-
-/// The requests that a connection may make. Every scope allows health checks and metrics.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Scope {
-    Full,
-    /// The connection was opened beyond the connection limit. Requests other than health checks and metrics are
-    /// rejected with an overload error.
-    OverLimit,
-    /// The connection uses the monitoring address. Requests other than health checks and metrics are forbidden.
-    Monitoring,
-}
 
 /// A connection whose protocol is detected from its first bytes.
 pub(crate) struct Connection {

@@ -179,6 +179,13 @@ impl Gateway {
         self
     }
 
+    /// Sets how much history fits into the memory that the clients leave. Automatic compaction keeps no more than that.
+    pub fn limit_history(&mut self, bytes: u64) {
+        if let Some(compactor) = &mut self.calls.compactor {
+            compactor.spare_bytes = bytes;
+        }
+    }
+
     /// Number of automatic compactions that this member has made for this cause.
     pub fn compactions(&self, cause: CompactionCause) -> u64 {
         self.calls.compactor.as_ref().map_or(0, |compactor| compactor.count(cause))

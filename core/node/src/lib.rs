@@ -34,6 +34,7 @@ mod batch;
 mod caller;
 pub mod client;
 mod configuration;
+pub mod connections;
 mod flow_control;
 mod history;
 mod ids;
@@ -52,6 +53,7 @@ mod ram;
 pub mod recover;
 mod replica;
 pub mod service;
+mod slab;
 mod text;
 mod time;
 pub mod wire;
@@ -98,6 +100,7 @@ pub use replica::flow::log_clock::{TIMESTAMP_STEP_MAX, tick_interval};
 pub use replica::flow::waiter::Waiter;
 pub use replica::step_context::StepContext;
 pub use service::work;
+pub use slab::Slab;
 pub use time::{
     Nanos, ParseNanosError, Time,
     unix_time::{ParseTimeError, UnixTime},

@@ -30,22 +30,23 @@ mod log_limiter;
 pub mod names;
 mod pipe;
 mod read_buffer;
-mod slab;
 mod stream;
 pub mod threads;
 mod timer;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 pub mod tls;
 mod tls_error;
+mod work_list;
 
+pub use iosdb_core::Slab;
 pub use listener::{BoundSocket, ListenError, Listener, Port, Scheme};
 pub use log_limiter::LogLimiter;
 pub use pipe::{Pipe, PipeError};
 pub use read_buffer::ReadBuffer;
-pub use slab::{Slab, enqueue_once};
 pub use stream::{PROGRESS_INTERVAL, Stream, StreamError};
 pub use timer::Timer;
 pub use tls_error::TlsError;
+pub use work_list::enqueue_once;
 
 use std::io;
 

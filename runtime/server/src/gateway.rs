@@ -10,17 +10,9 @@ use iosdb_core::{
     Caller, ConnectionId, Credentials, Input, Time,
     message::{ClientRequest, ClientResponse},
 };
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
-/// The requests that a connection may make. Every scope allows health checks and metrics.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Scope {
-    Full,
-    /// The connection was opened beyond the connection limit.
-    OverLimit,
-    /// The connection uses the `metrics` address.
-    Monitoring,
-}
+pub use iosdb_core::connections::{Calls, Scope};
 
 /// What the server knows about the other end of a connection.
 #[derive(Debug)]
@@ -46,7 +38,7 @@ pub enum Traffic {
 
 /// Implements the protocols other than the native one, for one thread. The server may pass the id of any connection,
 /// including a native or a closed one. The default methods suit a gateway that keeps no connections.
-pub trait Gateway {
+pub trait Gateway: Calls {
     fn connect(&mut self, id: ConnectionId, remote: RemoteClient);
     fn set_scope(&mut self, _id: ConnectionId, _scope: Scope) {}
     fn receive(&mut self, _id: ConnectionId, _bytes: &[u8]) {}
@@ -97,6 +89,8 @@ pub trait Gateway {
     fn serve_without_node(&mut self, _now: Time, _lacks_data: bool) {}
     fn on_node_response(&mut self, _now: Time, _local: ConnectionId, _response: ClientResponse) {}
     fn on_node_close(&mut self, _now: Time, _local: ConnectionId) {}
+    /// Sets the size to which the gateway compacts the service's history, unless its own limit is lower.
+    fn limit_history(&mut self, _bytes: u64) {}
     /// Aborts all requests, because the node has stopped.
     fn stop(&mut self, _now: Time) {}
 
@@ -108,17 +102,8 @@ pub trait Gateway {
     fn has_identified_protocol(&self, _id: ConnectionId) -> bool {
         false
     }
-    /// Whether a request is arriving or in progress, so that the connection must not be evicted as idle.
-    fn is_busy(&self, _id: ConnectionId) -> bool {
-        false
-    }
     /// Whether a request is in progress that may never finish by itself.
     fn has_active_call(&self, _id: ConnectionId) -> bool {
-        false
-    }
-    /// Whether any request on the connection has had a valid token or password. This lifts the limits for
-    /// unauthenticated clients, but grants no permissions.
-    fn has_had_user(&self, _id: ConnectionId) -> bool {
         false
     }
     /// The caller of the connection's latest request. It is used only to list connections and to read from them fairly,
@@ -129,31 +114,6 @@ pub trait Gateway {
     /// Whether the client has begun to download a snapshot on this connection, and may therefore pause for long.
     fn has_download(&self, _id: ConnectionId) -> bool {
         false
-    }
-    /// When a request of the connection times out.
-    fn deadline_of(&self, _id: ConnectionId) -> Option<Time> {
-        None
-    }
-    /// Aborts the requests that have timed out. If this returns false, the server closes the connection.
-    fn abort_stalled(&mut self, _now: Time, _id: ConnectionId) -> bool {
-        false
-    }
-
-    /// The bytes held for all connections. They count against the memory for clients.
-    fn memory(&self) -> usize {
-        0
-    }
-    fn memory_by_connection(&self) -> BTreeMap<ConnectionId, usize> {
-        BTreeMap::new()
-    }
-    /// The bytes held for an unauthenticated connection.
-    fn memory_of_unauthenticated(&self, _id: ConnectionId) -> usize {
-        0
-    }
-    /// Aborts requests to free about `bytes`, and returns how many it has freed. If the requests hold less than
-    /// `held_min`, returns `None`, and the server closes the connection.
-    fn shed_memory(&mut self, _id: ConnectionId, _bytes: usize, _held_min: usize) -> Option<usize> {
-        None
     }
 
     /// How many requests were rejected because of overload.
@@ -175,6 +135,8 @@ pub(crate) struct NativeOnly {
     awaiting_rejection: BTreeSet<ConnectionId>,
     logins: Vec<LoginResult>,
 }
+
+impl Calls for NativeOnly {}
 
 impl Gateway for NativeOnly {
     fn connect(&mut self, id: ConnectionId, _: RemoteClient) {

@@ -11,6 +11,7 @@
 use crate::overview::Overview;
 use iosdb_core::{
     Caller, Input, Latencies, Nanos, NodeId, Output, Revision, SessionId, Unavailability,
+    connections::NodeMemory,
     message::{Certificate, Rejections, Report, Status, Storage, Usage, Utilization},
     permissions::AuthStatus,
     service::Activity,
@@ -32,8 +33,8 @@ pub struct MemberStatus {
     /// See [`Node::state_age`](iosdb_core::Node::state_age).
     pub state_age: Nanos,
     pub storage: Storage,
-    /// The node's part of the [memory pool](crate::ClientLimits::pool), in bytes.
-    pub pooled_bytes: usize,
+    /// What the node holds of the [memory pool](crate::ClientLimits::pool).
+    pub memory: NodeMemory,
     /// The time of day in nanoseconds since 1970.
     pub unix_ns: u64,
 }

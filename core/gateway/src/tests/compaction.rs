@@ -53,6 +53,18 @@ fn history_is_limited_to_the_memory_that_the_current_state_leaves_free() {
 }
 
 #[test]
+fn history_is_limited_to_the_memory_that_the_clients_leave_free() {
+    let mut world = world_with(Retention { time: Nanos::ZERO, store_bytes: 100_000, ..Retention::default() });
+    write_for(&mut world, 80);
+    world.gateway.limit_history(40_000);
+    world.advance_time(Nanos::secs(1));
+    assert!((30..=40).contains(&retained_revisions(&world)), "{}", retained_revisions(&world));
+    world.gateway.limit_history(u64::MAX);
+    write_for(&mut world, 40);
+    assert!(retained_revisions(&world) >= 70, "{}", retained_revisions(&world));
+}
+
+#[test]
 fn a_quota_bounds_the_history_but_leaves_it_a_minimum() {
     const MIB: u64 = 1 << 20;
     let mut world = world_with(Retention { quota_bytes: Some(10 * MIB), ..Retention::default() });

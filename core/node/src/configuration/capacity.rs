@@ -22,6 +22,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The ceiling exceeds the quota by a sixteenth of the quota, and by at least this many bytes.
 const HEADROOM_BYTES_MIN: u64 = 2 << 20;
+/// However small the quota is, it leaves this much to the history. That is enough for two writes of the default maximum
+/// size, so that a single write does not cancel every watch.
+const HISTORY_BYTES_MIN: u64 = 4 << 20;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_BYTES_MIN: u64 = 256 << 10;
 
@@ -67,6 +70,11 @@ impl Capacity {
     pub fn service_bytes_for(quota: u64) -> u64 {
         let state = Self::ceiling(quota).saturating_add(Self::reserve(quota));
         state.saturating_add(state.div_ceil(Self::HISTORY_DIVISOR - 1))
+    }
+
+    /// The history that neither this quota nor the member's clients displace.
+    pub fn history_bytes_min(quota: u64) -> u64 {
+        (Self::service_bytes_for(quota) / Self::HISTORY_DIVISOR).max(HISTORY_BYTES_MIN)
     }
 
     /// The most bytes that a service with such a capacity holds, apart from users, roles and compacted history.

@@ -195,6 +195,11 @@ pub trait Costs {
         0
     }
 
+    /// The part of the [overhead](Costs::snapshot_overhead) that is compacted history.
+    fn compacted_size(&self) -> u64 {
+        0
+    }
+
     /// Tells the snapshot in progress to write its [overhead](Costs::snapshot_overhead) first from now on, because
     /// memory is short. [`Service::restore`] must accept the resulting order of parts.
     fn reorder_snapshot(&mut self) {}

@@ -550,8 +550,13 @@ impl Costs for Store {
     #[inline]
     fn snapshot_overhead(&self) -> u64 {
         let saved_entries = self.snapshot_progress.as_ref().map_or(0, |progress| progress.entries.saved_bytes());
+        saved_entries + self.leases.bytes_saved_for_snapshot() + self.compacted_size()
+    }
+
+    #[inline]
+    fn compacted_size(&self) -> u64 {
         let garbage = self.history.compacted_bytes().saturating_sub(self.compacted_bytes_max());
-        saved_entries + self.leases.bytes_saved_for_snapshot() + self.history.bytes_saved_for_snapshot() + garbage
+        self.history.bytes_saved_for_snapshot() + garbage
     }
 
     fn reorder_snapshot(&mut self) {

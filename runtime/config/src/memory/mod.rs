@@ -254,6 +254,7 @@ impl ClusterFile {
         reserved.options.limits.snapshot_memory_bytes = to_usize(data_bytes);
         reserved.options.catch_up_bytes = snapshot_reserve(quota);
         reserved.clients.pool = to_usize(ClientLimits::with_allocator_overhead(data_bytes) + pool_reserve);
+        reserved.clients.history_bytes_min = Capacity::history_bytes_min(quota);
         Ok(reserved)
     }
 

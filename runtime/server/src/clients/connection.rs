@@ -2,7 +2,11 @@
 
 use super::native::NativeState;
 use crate::gateway::{RemoteClient, Scope};
-use iosdb_core::{Caller, Time, wire::MAGIC};
+use iosdb_core::{
+    Caller, ConnectionId, Time,
+    connections::{self, Entry, ProtocolKind},
+    wire::MAGIC,
+};
 use iosdb_net::{NATIVE_ALPN, Pipe, PipeError, TlsError};
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -15,6 +19,10 @@ pub(crate) struct Accepted {
 
 /// Backpressure begins above this many bytes of unsent responses: the member stops reading from the client.
 const BACKPRESSURE_THRESHOLD: usize = 1 << 20;
+/// The kernel aborts a connection if the client reads no data for this long, or responds to no keepalive probe.
+const TCP_TIMEOUT: Duration = Duration::from_secs(120);
+/// After this long without traffic, TCP keepalive checks whether an HTTP client still exists.
+const HTTP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 #[expect(clippy::large_enum_variant, reason = "a box would cost each native request a cache miss")]
 pub(super) enum Protocol {
@@ -38,67 +46,54 @@ pub(super) enum Protocol {
 pub(super) struct Connection {
     pub(super) pipe: Pipe,
     pub(super) protocol: Protocol,
-    pub(super) address: SocketAddr,
+    pub(super) entry: Entry,
     /// Who the client is: its address, the common name in its verified certificate, and the program name it reports.
     pub(super) caller: Caller,
-    /// Which requests are allowed at the listener that accepted the connection.
-    pub(super) listener_scope: Scope,
-    /// The connection was accepted although the connection limit, or its listener's share of that limit, was reached.
-    pub(super) is_over_limit: bool,
     /// The head of an HTTP request, or the HTTP/2 preface, has arrived. See
     /// [`crate::gateway::Gateway::has_identified_protocol`].
     pub(super) has_http_head: bool,
-    /// The client downloads a snapshot, so it [may stop reading](Connection::allow_pauses) for long.
-    pub(super) may_pause: bool,
-    /// The connection's first request must arrive by this time.
-    pub(super) identify_deadline: Time,
     /// The bytes received in a TLS handshake that is not complete. The TLS session may hold all of them.
     pub(super) handshake_bytes: usize,
-    pub(super) opened_at: Time,
-    /// When a request or a response last made progress.
-    pub(super) active_at: Time,
     /// The client has closed its sending direction, and all its data has been read.
     pub(super) is_at_eof: bool,
     /// Whether the connection is listed in `Clients::readable` or `UnauthenticatedClients::readable`.
     pub(super) is_in_read_queue: bool,
     /// Whether the connection is listed in `Clients::unsent`.
     pub(super) is_in_send_queue: bool,
-    /// The bytes charged to the memory budget for this connection.
-    pub(super) charged_bytes: usize,
-    /// How many of `charged_bytes` also count toward the memory limit for connections that have sent no complete
-    /// request yet.
-    pub(super) charged_unidentified_bytes: usize,
 }
 
 impl Connection {
-    pub(super) fn new(pipe: Pipe, address: SocketAddr, listener_scope: Scope, now: Time) -> Self {
+    pub(super) fn new(now: Time, Accepted { mut pipe, address, scope }: Accepted) -> Self {
+        let entry = Entry::new(now, address, scope, pipe.tls().is_some());
         Self {
             pipe,
             protocol: Protocol::Unknown(Vec::new()),
-            address,
+            entry,
             caller: Caller::from_address(address),
-            listener_scope,
-            is_over_limit: false,
             has_http_head: false,
-            may_pause: false,
-            identify_deadline: now,
             handshake_bytes: 0,
-            opened_at: now,
-            active_at: now,
             is_at_eof: false,
             is_in_read_queue: false,
             is_in_send_queue: false,
-            charged_bytes: 0,
-            charged_unidentified_bytes: 0,
         }
+    }
+
+    /// Makes the kernel detect a client that is gone.
+    pub(super) fn enable_keepalive(&self, id: ConnectionId) -> io::Result<()> {
+        self.pipe.keep_alive(match self.protocol {
+            // The interval varies by id, so that clients that connected together are not probed at the same time.
+            Protocol::Native(_) => Duration::from_secs(60 + id.0 % 50),
+            _ => HTTP_KEEPALIVE,
+        })?;
+        self.pipe.set_timeout(TCP_TIMEOUT)
     }
 
     /// Lets a client that downloads a snapshot stop reading for as long as a native client may be idle. The kernel's
     /// timeout is lifted, because it also applies to a client that is alive and has no room for more data. Keepalive
     /// probes and failed retransmissions still reveal a client that is gone.
     pub(super) fn allow_pauses(&mut self) -> io::Result<()> {
-        if !self.may_pause {
-            self.may_pause = true;
+        if !self.entry.may_pause {
+            self.entry.may_pause = true;
             self.pipe.set_timeout(Duration::ZERO)?;
         }
         Ok(())
@@ -120,7 +115,7 @@ impl Connection {
             self.caller = self.caller.with_user(&user).map_err(invalid)?;
         }
         let is_native = tls.and_then(|tls| tls.alpn()).map_or(first_bytes[0] == MAGIC, |alpn| alpn == NATIVE_ALPN);
-        self.protocol = match is_native && self.listener_scope != Scope::Monitoring {
+        self.protocol = match is_native && self.entry.listener_scope != Scope::Monitoring {
             true => Protocol::Native(NativeState::default()),
             false => Protocol::Http { is_paused: false },
         };
@@ -128,39 +123,23 @@ impl Connection {
     }
 
     pub(super) fn is_loopback(&self) -> bool {
-        self.address.ip().to_canonical().is_loopback()
+        self.entry.address.ip().to_canonical().is_loopback()
     }
 
     /// Whether the connection may carry a password. This is false only for a remote connection to the `metrics`
     /// address. Every other listener uses TLS or a loopback address, unless the operator has allowed plaintext with
     /// [`ServerConfig::insecure`](crate::ServerConfig::insecure).
     fn is_confidential(&self) -> bool {
-        self.listener_scope != Scope::Monitoring || self.is_loopback()
+        self.entry.listener_scope != Scope::Monitoring || self.is_loopback()
     }
 
     pub(super) fn remote(&mut self) -> RemoteClient {
         let has_tls = self.pipe.tls().is_some();
         RemoteClient {
             caller: self.caller.clone(),
-            scope: self.scope(),
+            scope: self.entry.scope(),
             has_tls,
             is_confidential: self.is_confidential(),
-        }
-    }
-
-    /// Which requests the client may currently make.
-    pub(super) fn scope(&self) -> Scope {
-        if self.is_over_limit && self.listener_scope == Scope::Full { Scope::OverLimit } else { self.listener_scope }
-    }
-
-    /// Whether the client has sent a native request or the head of an HTTP request. An over-limit connection never
-    /// counts as identified.
-    pub(super) fn is_identified(&self) -> bool {
-        match &self.protocol {
-            Protocol::Unknown(_) => false,
-            Protocol::Native(native) => native.is_identified,
-            Protocol::Http { .. } => self.has_http_head && !self.is_over_limit,
-            Protocol::Closing { .. } => !self.is_over_limit,
         }
     }
 
@@ -173,9 +152,43 @@ impl Connection {
     pub(super) fn may_read(&self) -> bool {
         self.pipe.is_readable() && !self.is_at_eof && !self.has_backpressure()
     }
+}
 
-    /// Bytes of unsent responses and of an incomplete native request. The gateway counts its own buffers.
-    pub(super) fn memory(&self) -> usize {
+impl connections::Connection for Connection {
+    fn entry(&self) -> &Entry {
+        &self.entry
+    }
+
+    fn entry_mut(&mut self) -> &mut Entry {
+        &mut self.entry
+    }
+
+    fn protocol_kind(&self) -> ProtocolKind {
+        match self.protocol {
+            Protocol::Unknown(_) => ProtocolKind::Unknown,
+            Protocol::Native(_) => ProtocolKind::Native,
+            Protocol::Http { .. } => ProtocolKind::Http,
+            Protocol::Closing { .. } => ProtocolKind::Closing,
+        }
+    }
+
+    fn has_sent_request(&self) -> bool {
+        if let Protocol::Native(native) = &self.protocol { native.is_identified } else { self.has_http_head }
+    }
+
+    fn has_user(&self) -> bool {
+        self.caller.borrowed().user().is_some()
+    }
+
+    fn handshake_bytes(&self) -> Option<usize> {
+        self.pipe.is_handshaking().then_some(self.handshake_bytes)
+    }
+
+    fn queued_bytes(&self) -> usize {
+        self.pipe.queued_bytes()
+    }
+
+    fn held_bytes(&self) -> usize {
         self.pipe.held_bytes() + if let Protocol::Native(native) = &self.protocol { native.memory() } else { 0 }
     }
 }

@@ -176,7 +176,7 @@ impl Fixture {
         self.clients.receive(self.now, self.poll.registry(), &mut self.inputs);
         while let Some(detail) = self.clients.needs_status(self.now) {
             let member = MemberStatus {
-                pooled_bytes: 0,
+                memory: Default::default(),
                 capacity_bytes: None,
                 auth: Default::default(),
                 state_age: Default::default(),

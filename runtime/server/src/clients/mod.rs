@@ -4,29 +4,26 @@
 //! listeners --> table of connections --+--> native frames ----------------+--> inputs of the node
 //!                                      +--> gateway: all other protocols -+
 //! ```
-//! The [`table`] enforces all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The
-//! methods in this file are the interface for the event loop, and exchange only types of [`crate::seam`] with it.
+//! The core's [`Table`] decides on all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte.
+//! The methods in this file are the interface for the event loop, and exchange only types of [`crate::seam`] with it.
 //!
 //! Every loop iteration serves the other members before the clients. To stay short, an iteration limits how many
 //! connections it accepts or closes, how many TLS handshakes it advances, and how much it [reads](receive).
 
 mod certificate_checks;
 mod connection;
-mod deadlines;
 pub(crate) mod fixture;
 mod interception;
 mod native;
-mod pressure;
 mod receive;
 mod send;
 mod unauthenticated;
-mod table;
 #[cfg(test)]
 mod tests;
 mod workers;
 
-pub use table::ClientLimits;
-pub(crate) use table::OVER_LIMIT_CONNECTIONS_MAX;
+pub use iosdb_core::connections::ClientLimits;
+pub(crate) use iosdb_core::connections::OVER_LIMIT_CONNECTIONS_MAX;
 pub use workers::THREADS_MAX;
 pub(crate) use workers::Workers;
 
@@ -41,6 +38,7 @@ use certificate_checks::CertificateChecks;
 use connection::{Accepted, Connection, Protocol};
 use iosdb_core::{
     ConnectionId, Input, Nanos, Time,
+    connections::{Connection as _, Eviction, EvictionReason, NodeMemory, Table},
     fair::{FairQueue, Tenant},
     message::{ClientResponse, Rejections},
     wire::Encoder,
@@ -52,7 +50,6 @@ use iosdb_net::{
 use mio::{Events, Poll, event::Event};
 use prometheus_client::metrics::counter::ConstCounter;
 use std::{collections::VecDeque, io, time::Duration};
-use table::Table;
 use unauthenticated::UnauthenticatedClients;
 
 /// Number of failed handshakes that are logged before rate limiting begins. The number is above one, because the
@@ -89,7 +86,7 @@ pub(crate) struct Clients {
     listeners: Vec<(Listener, Scope)>,
     /// Accepted connections that wait to be assigned to [workers]. `None` without workers.
     accepted_for_workers: Option<Vec<Accepted>>,
-    table: Table,
+    table: Table<Connection>,
     gateway: Box<dyn Gateway>,
     /// The constant result of [`Gateway::injects_faults`].
     is_intercepted: bool,
@@ -111,6 +108,9 @@ pub(crate) struct Clients {
     plaintext_connections: Counter,
     handshake_failures: Counter,
     handshake_log: LogLimiter,
+    evictions: Counter,
+    eviction_log: LogLimiter,
+    rejection_log: LogLimiter,
     /// Limits the log lines about connections that were closed before they sent a request.
     unidentified_log: LogLimiter,
     error_log: LogLimiter,
@@ -122,14 +122,14 @@ impl Clients {
         Self {
             listeners: Vec::new(),
             accepted_for_workers: None,
-            table: Table::new(limits, metrics.evictions),
+            table: Table::new(limits),
             is_intercepted: gateway.injects_faults(),
             gateway,
             root_on_loopback: false,
             is_open: false,
             lacks_data: false,
             readable: ReadQueue::default(),
-            unauthenticated: UnauthenticatedClients::while_opening(),
+            unauthenticated: UnauthenticatedClients::default(),
             unsent: Vec::new(),
             read_buffer: ReadBuffer::default(),
             encoder: Encoder::default(),
@@ -138,6 +138,9 @@ impl Clients {
             plaintext_connections: metrics.plaintext_connections,
             handshake_failures: metrics.handshake_failures,
             handshake_log: LogLimiter::with_burst(HANDSHAKE_LOG_BURST),
+            evictions: metrics.evictions,
+            eviction_log: LogLimiter::default(),
+            rejection_log: LogLimiter::default(),
             unidentified_log: LogLimiter::default(),
             error_log: LogLimiter::default(),
         }
@@ -171,12 +174,20 @@ impl Clients {
 
     /// Sets whether the next [`Clients::receive`] treats clients without a user as [unauthenticated].
     pub(crate) fn set_auth_enabled(&mut self, is_enabled: bool) {
-        self.unauthenticated.is_auth_enabled = is_enabled;
+        self.table.set_auth_enabled(is_enabled);
     }
 
-    /// Sets how many bytes of [`ClientLimits::pool`] the node uses.
-    pub(crate) fn set_node_bytes(&mut self, bytes: usize) {
-        self.table.set_node_bytes(bytes);
+    /// Sets what the node holds of [`ClientLimits::pool`].
+    pub(crate) fn set_node_memory(&mut self, node: &NodeMemory) {
+        self.table.set_node_memory(node, &*self.gateway);
+    }
+
+    /// Tells the gateway how much history fits beside the connections of all threads.
+    pub(crate) fn limit_history(&mut self, node: &NodeMemory, workers: &Workers) {
+        let connections = self.table.connections().used + workers.connections();
+        let buffer_bytes = self.table.memory(&*self.gateway).used + workers.buffer_bytes();
+        let bytes = self.table.limits().history_bytes_max(node, connections as usize, buffer_bytes as usize);
+        self.gateway.limit_history(bytes);
     }
 
     /// Passes the accepted connections to `workers`, if there are any. From then on, all new connections go to the
@@ -356,8 +367,8 @@ impl Clients {
             Some(ConnectionStatus {
                 caller: self.gateway.last_caller(id).unwrap_or(&connection.caller).clone(),
                 protocol,
-                age: now.since(connection.opened_at),
-                idle: now.since(connection.active_at),
+                age: now.since(connection.entry.opened_at),
+                idle: now.since(connection.entry.active_at),
                 unsent_bytes: connection.pipe.queued_bytes() + gateway_bytes.get(&id).unwrap_or(&0),
                 sessions,
             })
@@ -370,20 +381,37 @@ impl Clients {
         let Some(connection) = self.table.get_mut(id) else { return };
         tracing::debug!(connection = id.0, why = reason, "sending the last response");
         let protocol = std::mem::replace(&mut connection.protocol, Protocol::Closing { is_shut_down: false });
-        connection.active_at = now;
+        connection.entry.active_at = now;
         connection.pipe.finish();
         mark_unsent(&mut self.unsent, id, connection);
         self.cancel_requests(id, &protocol, inputs);
     }
 
+    /// Closes a connection that the table has evicted.
+    fn evict(&mut self, now: Time, Eviction { id, reason }: Eviction, inputs: &mut VecDeque<Input>) {
+        if matches!(reason, EvictionReason::IdleLongest | EvictionReason::BusiestHost) {
+            self.evictions.inc();
+        }
+        if reason == EvictionReason::IdleLongest
+            && let Some(suppressed) = self.eviction_log.record(now)
+        {
+            let limit = self.table.connections().limit;
+            tracing::warn!(
+                limit,
+                suppressed,
+                "too many client connections; closed the connection that was idle for longest"
+            );
+        }
+        self.close(now, id, &reason.to_string(), inputs);
+    }
+
     /// Closes a connection at once.
     fn close(&mut self, now: Time, id: ConnectionId, reason: &str, inputs: &mut VecDeque<Input>) {
         self.report_handshake_failure(now, id);
-        self.unauthenticated.release(id);
         let Some(connection) = self.table.remove(id) else { return };
         self.cancel_requests(id, &connection.protocol, inputs);
-        let address = connection.address;
-        if connection.is_identified() || connection.is_over_limit {
+        let address = connection.entry.address;
+        if connection.is_identified() || connection.entry.is_over_limit() {
             tracing::debug!(connection = id.0, %address, why = reason, "client gone");
         } else if let Some(suppressed) = self.unidentified_log.record(now) {
             tracing::info!(%address, why = reason, suppressed, "a connection that sent no request was closed");
@@ -404,11 +432,11 @@ impl Clients {
     /// Counts and logs the failure of a connection's TLS handshake, if there was one. Called when the connection
     /// closes.
     fn report_handshake_failure(&mut self, now: Time, id: ConnectionId) {
-        let Some(Connection { pipe, address, .. }) = self.table.get_mut(id) else { return };
+        let Some(Connection { pipe, entry, .. }) = self.table.get_mut(id) else { return };
         let Some(reason) = pipe.tls().and_then(|tls| tls.take_handshake_failure()) else { return };
         self.handshake_failures.inc();
         if let Some(suppressed) = self.handshake_log.record(now) {
-            tracing::warn!(client = %address, suppressed, why = %reason, "a TLS handshake has failed");
+            tracing::warn!(client = %entry.address, suppressed, why = %reason, "a TLS handshake has failed");
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use iosdb_core::{
     Caller, ConnectionId, Credentials, Input, Principal, SessionId, Time,
-    message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
+    connections::is_status_request,
+    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
     permissions::Denial,
     wire::{Encoder, FrameError, FrameReader, PayloadArena},
 };
@@ -169,16 +170,6 @@ impl NativeState {
     pub(super) fn memory(&self) -> usize {
         self.reader.allocated_bytes() + self.handshakes.as_ref().map_or(0, |tags| size_of_val(&tags[..]))
     }
-}
-
-/// Whether a request only queries status. An inquiry about a pending request counts too, because an inquiry must not be
-/// rejected: its rejection would carry the `RequestKey` of the pending request. The client would then wrongly conclude
-/// that a later attempt of the pending request was rejected.
-fn is_status_request(request: &ClientRequest) -> bool {
-    matches!(
-        request.body,
-        Body::Hello | Body::Members | Body::Inquire { .. } | Body::Admin(Admin::Status | Admin::Report)
-    ) || matches!(&request.body, Body::Relay { request, .. } if matches!(**request, Admin::Status | Admin::Report))
 }
 
 /// Responds to a client of another protocol version with an arbitrary frame, whose header tells the client this

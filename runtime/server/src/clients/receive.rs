@@ -5,14 +5,13 @@ use super::{
     connection::{Accepted, Connection, Protocol},
     mark_readable, mark_unsent,
     native::{Admission, announce_version},
-    table::tenant_of,
     unauthenticated,
 };
 use crate::{
     gateway::{Gateway, Scope},
     source::EventSource,
 };
-use iosdb_core::{Caller, ConnectionId, Input, Time, wire::FrameError};
+use iosdb_core::{Caller, ConnectionId, Input, Time, connections::Connection as _, wire::FrameError};
 use iosdb_net::{PipeError, ReadBuffer, StreamError, clock::CpuBudget};
 use mio::Registry;
 use std::collections::VecDeque;
@@ -48,10 +47,8 @@ impl Clients {
         self.accept(now, poll, inputs);
         for _ in 0..DEADLINES_PER_ITERATION {
             let Some(id) = self.table.next_due(now) else { break };
-            let timeout = self.table.timeout(id, &*self.gateway).filter(|(deadline, _)| *deadline <= now);
-            match timeout.filter(|_| !self.gateway.abort_stalled(now, id)) {
-                Some((_, reason)) => self.close(now, id, reason, inputs),
-                None => self.table.schedule(id, &*self.gateway),
+            if let Some(eviction) = self.table.handle_deadline(now, id, &mut *self.gateway) {
+                self.evict(now, eviction, inputs);
             }
         }
         self.check_certificates(now, inputs);
@@ -87,13 +84,14 @@ impl Clients {
 
     /// Starts to serve a connection.
     pub(super) fn adopt(&mut self, now: Time, accepted: Accepted, poll: &Registry, inputs: &mut VecDeque<Input>) {
-        if let Some((id, reason)) = self.table.pick_eviction(now, &accepted, &*self.gateway) {
-            self.close(now, id, reason, inputs);
+        let address = accepted.address;
+        let mut connection = Connection::new(now, accepted);
+        if let Some(eviction) = self.table.pick_eviction(now, &connection, &*self.gateway) {
+            self.evict(now, eviction, inputs);
         }
-        let Accepted { mut pipe, address, scope } = accepted;
         let id = self.table.next_id();
-        if let Err(error) = limit_unsent(&mut pipe).and_then(|()| pipe.register(poll, EventSource::Client(id).token()))
-        {
+        let pipe = &mut connection.pipe;
+        if let Err(error) = limit_unsent(pipe).and_then(|()| pipe.register(poll, EventSource::Client(id).token())) {
             if let Some(suppressed) = self.error_log.record(now) {
                 tracing::warn!(%address, %error, suppressed, "a client's connection could not be set up");
             }
@@ -103,7 +101,13 @@ impl Clients {
         if pipe.tls().is_some() {
             self.certificate_checks.start(now);
         }
-        self.table.insert(now, Connection::new(pipe, address, scope, now));
+        if !self.table.has_capacity()
+            && let Some(suppressed) = self.rejection_log.record(now)
+        {
+            let limit = self.table.connections().limit;
+            tracing::warn!(%address, limit, suppressed, "too many client connections; rejected a new connection");
+        }
+        self.table.insert(connection);
     }
 
     /// Reads from connections round-robin, until this iteration's read budget is used up.
@@ -112,12 +116,8 @@ impl Clients {
         // A connection that has more data returns to the end of its tenant's queue.
         while let Some((tenant, id)) = self.readable.pop_front_if(|_| budget > 0) {
             let budget_before = budget;
-            if let Some(connection) = self
-                .table
-                .get(id)
-                .filter(|connection| self.unauthenticated.is_unauthenticated(id, connection, &*self.gateway))
-            {
-                self.unauthenticated.readable.push_back(tenant_of(connection.address), unauthenticated::READ_BYTES, id);
+            if let Some(connection) = self.table.get(id).filter(|_| self.table.is_unauthenticated(id, &*self.gateway)) {
+                self.unauthenticated.readable.push_back(connection.entry.host(), unauthenticated::READ_BYTES, id);
             } else if let Err(reason) = self.read(now, id, &mut budget, inputs) {
                 self.close(now, id, &reason, inputs);
             }
@@ -128,12 +128,12 @@ impl Clients {
     /// Makes an over-limit connection (one that was accepted beyond the connection limit) an ordinary one, if the table
     /// has capacity or can evict another connection. Returns whether the connection was promoted.
     fn promote(&mut self, now: Time, id: ConnectionId, inputs: &mut VecDeque<Input>) -> bool {
-        if let Some((evicted, reason)) = self.table.pick_eviction_to_promote(now, id, &*self.gateway) {
-            self.close(now, evicted, reason, inputs);
+        if let Some(eviction) = self.table.pick_eviction_to_promote(now, id, &*self.gateway) {
+            self.evict(now, eviction, inputs);
         }
         let is_promoted = self.table.promote(id);
         if is_promoted && let Some(connection) = self.table.get(id) {
-            self.gateway.set_scope(id, connection.scope());
+            self.gateway.set_scope(id, connection.entry.scope());
         }
         is_promoted
     }
@@ -153,7 +153,7 @@ impl Clients {
             return Ok(());
         }
         let was_identified = connection.is_identified() && !is_promoted;
-        let result = match self.unauthenticated.is_unauthenticated(id, connection, &*self.gateway) {
+        let result = match self.table.is_unauthenticated(id, &*self.gateway) {
             true => self.read_unauthenticated(now, id, budget, inputs),
             false => self.read_authenticated(now, id, budget, inputs),
         };
@@ -175,7 +175,6 @@ impl Clients {
             Protocol::Http { is_paused } => *is_paused = !self.gateway.accepts_input(id),
             Protocol::Unknown(_) | Protocol::Closing { .. } => {}
         }
-        self.unauthenticated.charge(id, connection, &*self.gateway);
         mark_readable(&mut self.readable, id, connection, &*self.gateway);
         if connection.pipe.queued_bytes() > 0 || connection.is_at_eof {
             mark_unsent(&mut self.unsent, id, connection);
@@ -184,9 +183,10 @@ impl Clients {
             // Closing the connection makes the client try another member at once.
             self.close_gracefully(now, id, "the node is not open yet", inputs);
         } else if connection.is_identified() && !was_identified {
-            self.table.on_identified(id, &*self.gateway).map_err(|error| error.to_string())?;
+            connection.enable_keepalive(id).map_err(|error| error.to_string())?;
+            self.table.schedule(id, &*self.gateway);
         }
-        Ok(self.table.charge(id)?)
+        self.table.charge(id, &*self.gateway).map_err(|reason| reason.to_string())
     }
 
     /// Reads one chunk from a connection that is not subject to the limits for [unauthenticated] clients, and subtracts
@@ -224,11 +224,12 @@ impl Clients {
         let plaintext_bytes = *result.as_ref().unwrap_or(&0);
         *budget = budget.saturating_sub(min_cost.max(received_bytes).max(plaintext_bytes));
         result?;
+        let is_unauthenticated = self.table.is_unauthenticated(id, &*self.gateway);
         let connection = self.table.get_mut(id).expect("reading closes no connection");
         connection.handshake_bytes =
             if connection.pipe.is_handshaking() { connection.handshake_bytes + received_bytes } else { 0 };
         if self.is_open
-            && self.unauthenticated.is_unauthenticated(id, connection, &*self.gateway)
+            && is_unauthenticated
             && let Protocol::Native(native) = &mut connection.protocol
         {
             self.unauthenticated.check_length(now, native, &connection.caller)?;
@@ -248,7 +249,7 @@ impl Clients {
         let Self { table, gateway, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
         let gateway = &mut **gateway;
         let connection = table.get_mut(id).expect("the caller has looked up the connection");
-        let admission = match (self.is_open, connection.is_over_limit) {
+        let admission = match (self.is_open, connection.entry.is_over_limit()) {
             (false, _) if self.lacks_data => Admission::NoData,
             (false, _) => Admission::NotOpen,
             (true, true) => Admission::StatusOnly,
@@ -263,7 +264,7 @@ impl Clients {
             }
             Ok::<(), StreamError>(())
         };
-        let Connection { pipe, protocol, caller, active_at, .. } = connection;
+        let Connection { pipe, protocol, caller, entry, .. } = connection;
         // While an HTTP connection has queued output, received data does not count as progress. Otherwise a client that
         // never reads could avoid its timeout.
         let is_progress = match protocol {
@@ -275,11 +276,13 @@ impl Clients {
         let chunk_len = chunk_max.min(scratch.len());
         let result = pipe.read_with_budget(budget, &mut scratch[..chunk_len], |bytes| {
             length += bytes.len();
-            *active_at = if is_progress { now } else { *active_at };
+            if is_progress {
+                entry.active_at = now;
+            }
             deliver(protocol, caller, gateway, bytes)
         });
         if let Some(first_bytes) = connection.detect_protocol()? {
-            if connection.pipe.tls().is_none() && connection.listener_scope != Scope::Monitoring {
+            if connection.pipe.tls().is_none() && connection.entry.listener_scope != Scope::Monitoring {
                 self.plaintext_connections.inc();
             }
             if let Protocol::Http { .. } = connection.protocol {

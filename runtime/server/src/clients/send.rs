@@ -5,11 +5,15 @@ use super::{
     connection::{Connection, Protocol},
     mark_readable, mark_unsent,
     native::rejection_for,
-    table::Table,
 };
-use crate::gateway::Gateway;
+use crate::{gateway::Gateway, host_info::anonymous_bytes};
 use bytes::Bytes;
-use iosdb_core::{ConnectionId, Input, Time, message::ClientResponse, wire::Encoded};
+use iosdb_core::{
+    ConnectionId, Input, Time,
+    connections::{Eviction, Shortage, Table},
+    message::ClientResponse,
+    wire::Encoded,
+};
 use std::collections::VecDeque;
 
 impl Clients {
@@ -41,7 +45,7 @@ impl Clients {
         if let Err(reason) = Table::check_queue_capacity(connection, length) {
             // The connection is about to be closed, so drop its other requests: nobody could read their responses.
             inputs.retain(|input| !matches!(input, Input::Client { connection, .. } if *connection == id));
-            return self.close(now, id, reason, inputs);
+            return self.evict(now, Eviction { id, reason }, inputs);
         }
         if let ClientResponse::Snapshot { snapshot: Some(_), .. } = response
             && let Err(error) = connection.allow_pauses()
@@ -49,7 +53,7 @@ impl Clients {
             return self.close(now, id, &error.to_string(), inputs);
         }
         connection.pipe.push(frame);
-        connection.active_at = now;
+        connection.entry.active_at = now;
         mark_unsent(&mut self.unsent, id, connection);
     }
 
@@ -74,14 +78,10 @@ impl Clients {
             }
         }
         self.unsent = unsent;
-        while let Some(id) = self.unauthenticated.next_eviction(self.table.memory(&*self.gateway).limit as usize) {
-            self.close(now, id, "it uses too much memory for an unauthenticated connection", inputs);
-        }
-        for id in self.table.evictions_for_pool() {
-            self.close(now, id, "its memory is needed for stored data, and it has been idle the longest", inputs);
-        }
-        for id in self.table.evictions_for_memory(now, &mut *self.gateway) {
-            self.close(now, id, "the memory for clients is used up, and this connection holds the most", inputs);
+        for shortage in Shortage::ALL {
+            for eviction in self.table.shed(now, shortage, &mut *self.gateway, anonymous_bytes) {
+                self.evict(now, eviction, inputs);
+            }
         }
     }
 
@@ -93,7 +93,7 @@ impl Clients {
             let queued = connection.pipe.queued_bytes();
             connection.pipe.flush().map_err(|error| error.to_string())?;
             if connection.pipe.queued_bytes() < queued {
-                connection.active_at = now;
+                connection.entry.active_at = now;
             }
             // The gateway produces more output only when the socket has taken everything.
             if connection.pipe.queued_bytes() > 0 || !queue_output(&mut *self.gateway, id, connection) {
@@ -121,19 +121,18 @@ impl Clients {
             }
             Protocol::Closing { .. } | Protocol::Unknown(_) => {}
         }
-        self.unauthenticated.charge(id, connection, &*self.gateway);
         mark_readable(&mut self.readable, id, connection, &*self.gateway);
         if !matches!(connection.protocol, Protocol::Native(_)) {
             if !connection.has_http_head && self.gateway.has_identified_protocol(id) {
                 connection.has_http_head = true;
-                self.table.on_identified(id, &*self.gateway).map_err(|error| error.to_string())?;
+                connection.enable_keepalive(id).map_err(|error| error.to_string())?;
             }
-            if let Some(connection) = self.table.get_mut(id).filter(|_| self.gateway.has_download(id)) {
+            if self.gateway.has_download(id) {
                 connection.allow_pauses().map_err(|error| error.to_string())?;
             }
             self.table.schedule(id, &*self.gateway);
         }
-        Ok(self.table.charge(id)?)
+        self.table.charge(id, &*self.gateway).map_err(|reason| reason.to_string())
     }
 }
 

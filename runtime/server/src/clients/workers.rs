@@ -103,6 +103,8 @@ struct WorkerHandle {
     response_bytes: usize,
     /// Number of connections assigned to the worker, including any still in its mailbox.
     connections: u64,
+    /// The bytes in the buffers of those connections, as last reported.
+    buffer_bytes: u64,
 }
 
 impl WorkerHandle {
@@ -161,6 +163,7 @@ impl Workers {
                 commands: Vec::new(),
                 response_bytes: 0,
                 connections: 0,
+                buffer_bytes: 0,
             });
         }
         Ok(workers)
@@ -168,6 +171,14 @@ impl Workers {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.handles.is_empty()
+    }
+
+    pub(super) fn connections(&self) -> u64 {
+        self.handles.iter().map(|handle| handle.connections).sum()
+    }
+
+    pub(super) fn buffer_bytes(&self) -> u64 {
+        self.handles.iter().map(|handle| handle.buffer_bytes).sum()
     }
 
     /// Whether a worker, and not the event loop, serves this connection.
@@ -216,6 +227,7 @@ impl Workers {
             }
             needs_diagnostics |= mailbox.needs_diagnostics;
             handle.connections = mailbox.usage.connections.used;
+            handle.buffer_bytes = mailbox.usage.memory.used;
         }
         needs_diagnostics
     }
@@ -321,7 +333,7 @@ impl Worker {
             if may_read {
                 let status = lock(&self.status);
                 self.clients.set_auth_enabled(status.auth.is_enabled);
-                self.clients.set_node_bytes(status.pooled_bytes);
+                self.clients.set_node_memory(&status.memory);
                 drop(status);
                 self.clients.receive(now, self.poll.registry(), &mut self.inputs);
             }

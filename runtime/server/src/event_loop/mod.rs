@@ -21,7 +21,6 @@ mod relays;
 mod cluster_queries;
 
 use crate::{
-    ClientLimits,
     audit_log::AuditLog,
     clients::{Clients, EVENTS_PER_POLL, Workers},
     cluster_query::ClusterQueries,
@@ -43,6 +42,7 @@ use crate::{
 };
 use iosdb_core::{
     DiskAction, Fault, Input, Nanos, Node, NodeEvent, NodeId, OpId, Output, Time,
+    connections::NodeMemory,
     links::LinkInput,
     message::{ClientResponse, Host, PeerMessage, Rejection, Report},
     service::Service,
@@ -343,9 +343,10 @@ impl<S: Service> EventLoop<S> {
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
         let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
-        let node_bytes = pooled_bytes(&self.node);
-        self.clients.set_node_bytes(node_bytes);
-        if self.fragmentation.as_mut().is_some_and(|monitor| monitor.poll(now, node_bytes)) {
+        let memory = NodeMemory::of(&self.node);
+        self.clients.set_node_memory(&memory);
+        self.clients.limit_history(&memory, &self.workers);
+        if self.fragmentation.as_mut().is_some_and(|monitor| monitor.poll(now, memory.pooled_bytes())) {
             tracing::debug!("defragmenting the memory of the data");
             self.node.defragment();
         }
@@ -651,15 +652,9 @@ pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) 
         auth: service.auth_status(),
         state_age: node.state_age(),
         storage: disk.storage(now),
-        pooled_bytes: pooled_bytes(node),
+        memory: NodeMemory::of(node),
         unix_ns: unix_ns(),
     }
-}
-
-/// The node's part of [`ClientLimits::pool`].
-fn pooled_bytes<S: Service>(node: &Node<S>) -> usize {
-    let data_bytes = ClientLimits::with_allocator_overhead(node.data_bytes());
-    usize::try_from(data_bytes).unwrap_or(usize::MAX).saturating_add(node.watch_bytes())
 }
 
 /// If `output` is a response to a client, returns the length in bytes of its payload (the service's reply or watch

@@ -24,7 +24,7 @@ use iosdb_net::tls::{TlsMode, TlsSettings};
 use iosdb_server::{
     ClientLimits, ClientThread, Extension, MemberStatus, NewGateway, NodeStatus, PayloadDescriber, ServerConfig,
     Summary,
-    gateway::{Gateway, LoginResult, RemoteClient, Scope, Traffic},
+    gateway::{Calls, Gateway, LoginResult, RemoteClient, Scope, Traffic},
     metrics::Registry,
 };
 use iosdb_store::{Keys, Reply, Watch};
@@ -175,15 +175,6 @@ impl Gateway for StoreGateway {
         }
     }
 
-    fn set_scope(&mut self, id: ConnectionId, scope: Scope) {
-        let scope = match scope {
-            Scope::Full => iosdb_gateway::Scope::Full,
-            Scope::OverLimit => iosdb_gateway::Scope::OverLimit,
-            Scope::Monitoring => iosdb_gateway::Scope::Monitoring,
-        };
-        self.etcd.set_scope(id, scope);
-    }
-
     fn log_in(&mut self, id: ConnectionId, remote: RemoteClient, credentials: Credentials) {
         self.etcd.log_in(id, (remote.caller, remote.is_confidential), credentials);
     }
@@ -264,6 +255,8 @@ impl Gateway for StoreGateway {
     }
 
     forward! {
+        fn set_scope(&mut; id: ConnectionId, scope: Scope);
+        fn limit_history(&mut; bytes: u64);
         fn receive(&mut; id: ConnectionId, bytes: &[u8]);
         fn end_of_input(&mut; id: ConnectionId);
         fn disconnect(&mut; id: ConnectionId);
@@ -277,17 +270,23 @@ impl Gateway for StoreGateway {
         fn on_node_close(&mut; now: Time, local: ConnectionId);
         fn accepts_input(&; id: ConnectionId) -> bool;
         fn has_identified_protocol(&; id: ConnectionId) -> bool;
-        fn is_busy(&; id: ConnectionId) -> bool;
         fn has_active_call(&; id: ConnectionId) -> bool;
         fn has_download(&; id: ConnectionId) -> bool;
-        fn has_had_user(&; id: ConnectionId) -> bool;
         fn last_caller(&; id: ConnectionId) -> Option<&Caller>;
+        fn rejected_calls(&;) -> u64;
+    }
+}
+
+#[deny(clippy::missing_trait_methods, reason = "a default would drop a limit in silence")]
+impl Calls for StoreGateway {
+    forward! {
+        fn is_busy(&; id: ConnectionId) -> bool;
+        fn has_had_user(&; id: ConnectionId) -> bool;
         fn deadline_of(&; id: ConnectionId) -> Option<Time>;
         fn abort_stalled(&mut; now: Time, id: ConnectionId) -> bool;
         fn memory(&;) -> usize;
         fn memory_by_connection(&;) -> BTreeMap<ConnectionId, usize>;
         fn memory_of_unauthenticated(&; id: ConnectionId) -> usize;
         fn shed_memory(&mut; id: ConnectionId, bytes: usize, held_min: usize) -> Option<usize>;
-        fn rejected_calls(&;) -> u64;
     }
 }

@@ -249,6 +249,10 @@ impl Costs for AnyService {
         delegate!(self, service => service.snapshot_overhead())
     }
 
+    fn compacted_size(&self) -> u64 {
+        delegate!(self, service => service.compacted_size())
+    }
+
     fn defragment(&mut self) {
         delegate!(self, service => service.defragment());
     }

@@ -190,7 +190,8 @@ fn clients_return_the_memory_that_they_have_borrowed_from_the_data() {
         sockets.push(socket);
     }
     let mut limits_with = |free_bytes: usize| {
-        fixture.clients.set_node_bytes(pool - free_bytes);
+        let node = NodeMemory { watch_bytes: pool - free_bytes, has_leader: true, ..NodeMemory::default() };
+        fixture.clients.set_node_memory(&node);
         fixture.run_iteration();
         let usage = fixture.clients.usage();
         (usage.connections.limit as usize, usage.memory.limit as usize)

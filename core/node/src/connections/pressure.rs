@@ -2,9 +2,8 @@
 //! the budget. The member's own accounting is not enough, because it misses the spare capacity of buffers, the state
 //! inside libraries and fragmentation, and a hostile client can inflate each of them.
 
-use super::table::ClientLimits;
-use crate::host_info::anonymous_bytes;
-use iosdb_core::{Nanos, Time};
+use super::ClientLimits;
+use crate::{Nanos, Time};
 
 const SAMPLE_INTERVAL: Nanos = Nanos::millis(5);
 /// If all clients together hold fewer bytes than this, they are not the cause of a memory shortage.
@@ -13,7 +12,7 @@ const HELD_BYTES_MIN: usize = 64 << 10;
 /// loop iteration can allocate this much.
 const HEADROOM_BYTES: u64 = 24 << 20;
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct MemoryPressure {
     next_sample_at: Time,
     /// The resident memory, in bytes, when the clients' memory was last halved. The allocator does not return the freed
@@ -23,13 +22,20 @@ pub(super) struct MemoryPressure {
 
 impl MemoryPressure {
     /// How many bytes all clients together may keep. `held_bytes` is what they hold now, by the member's own
-    /// accounting.
-    pub(super) fn allowed_bytes(&mut self, now: Time, held_bytes: usize, limits: &ClientLimits) -> usize {
+    /// accounting. `resident_bytes` reads the resident memory.
+    #[inline]
+    pub(super) fn allowed_bytes(
+        &mut self,
+        now: Time,
+        held_bytes: usize,
+        limits: &ClientLimits,
+        resident_bytes: fn() -> u64,
+    ) -> usize {
         if held_bytes < HELD_BYTES_MIN || now < self.next_sample_at {
             return usize::MAX;
         }
         self.next_sample_at = now + SAMPLE_INTERVAL;
-        self.allowed_bytes_at(anonymous_bytes(), held_bytes, limits)
+        self.allowed_bytes_at(resident_bytes(), held_bytes, limits)
     }
 
     /// The allowance at a given resident memory. Above seven eighths of the budget, clients get an eighth of their

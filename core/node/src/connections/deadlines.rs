@@ -1,7 +1,7 @@
 //! The next deadline of each connection, ordered by time.
 
-use iosdb_core::{ConnectionId, Time};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::{ConnectionId, Time};
+use alloc::collections::{BTreeMap, BTreeSet};
 
 /// At most one deadline per connection.
 #[derive(Debug, Default)]

@@ -64,14 +64,7 @@ impl<T> Slab<T> {
     }
 }
 
-/// Appends `key` to a work list, unless it is listed already. The caller keeps one `is_listed` flag for each
-/// combination of key and list.
-pub fn enqueue_once(list: &mut Vec<u64>, is_listed: &mut bool, key: u64) {
-    if !std::mem::replace(is_listed, true) {
-        list.push(key);
-    }
-}
-
+#[inline]
 fn slot_of(key: u64) -> usize {
     key as usize & ((1 << SLOT_BITS) - 1)
 }
@@ -79,6 +72,7 @@ fn slot_of(key: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::vec::Vec;
 
     #[test]
     fn keys_are_never_reused() {
