@@ -14,7 +14,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Watch => 30.0,
         Oracle::Lease | Oracle::Permissions | Oracle::Roles | Oracle::Scrub => 10.0,
         Oracle::Undo => 1.5,
-        Oracle::Survival => 1.0,
+        Oracle::Survival | Oracle::Connections => 1.0,
         Oracle::Handover => 0.5,
         Oracle::Etcd => 33.4,
         // Counted only in seeds that put the cluster under load and lose no messages.

@@ -126,7 +126,7 @@ pub mod internals {
     }
     pub mod world {
         pub use crate::world::{
-            Phase, TriggerPoint, World, client,
+            Phase, TriggerPoint, World, client, client_table,
             crashed_disks::{CrashKind, CrashedDisk, before_upgrade},
             event_queue, network, trace_event, workload,
         };

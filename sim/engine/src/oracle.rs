@@ -131,6 +131,10 @@ oracles! {
     Resumption = "resumption", "After an overload or a fault, service is soon normal again.",
     Amplification = "amplification", "Bytes sent and logged stay in proportion to the requests.",
     Memory = "memory", "Buffers for peers and clients stay within their budget.",
+    /// A member turns a client away only at its limit on connections, or if its memory is short even without the
+    /// history beyond the guaranteed minimum. It serves no more connections than fit, and takes a connection from
+    /// another address only if that has more than twice as many.
+    Connections = "connections", "A member closes or rejects a connection only if it has no room for it.",
     /// Checked at the end of each quiet period of the workload, if that lasts more than ten minutes.
     Leak = "leak", "The memory and the work of an idle member do not grow with its uptime.",
     /// Every counter and table of a member equals the value recomputed from scratch. The member's disk has no leaked

@@ -12,6 +12,7 @@ mod changes;
 mod clients;
 mod cluster;
 mod combinations;
+mod connection_limits;
 mod contested_index;
 mod faults;
 mod sampler;
@@ -194,6 +195,10 @@ fn swarm_or_overload(registry: &Registry, rng: &mut Sampler, seed: u64, needs_lo
     let sizes_rng = &mut Sampler::substream(seed, Substream::SizeLimits);
     if !has_load && !has_default_settings(seed) && sizes_rng.one_in(4) {
         lowered_limits::lower_size_limits(sizes_rng, &mut scenario);
+    }
+    let connections_rng = &mut Sampler::substream(seed, Substream::ConnectionLimits);
+    if !has_load && !has_default_settings(seed) && connections_rng.one_in(8) {
+        connection_limits::lower_connection_limits(connections_rng, &mut scenario);
     }
     if has_load && !is_overloaded {
         add_burst(&mut substream, &mut scenario);

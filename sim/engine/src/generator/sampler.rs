@@ -100,6 +100,8 @@ pub(crate) enum Substream {
     SizeLimits,
     /// Whether clients only poll while a lease runs out.
     Polling,
+    /// Whether members have few connections, or little memory for them.
+    ConnectionLimits = 160,
 }
 
 /// Samples integers from one random sequence.

@@ -3,6 +3,7 @@
 use super::{
     Verdict,
     availability::Availability,
+    connections::TableDecision,
     health::InjectedFaults,
     message_budget::Progress,
     model_check::ModelCheck,
@@ -21,6 +22,7 @@ use iosdb_core::{
     Capacity, Change, ConnectionId, Fault, Index, Input, Nanos, NodeConfig, NodeEvent, NodeId, NodeSet, OpenError,
     Output, Time,
     client::{self, ClientInput, ClientOutput},
+    fair::Tenant,
     journal::{Fact, Recovered},
     message::{ClientRequest, ClientResponse, PeerMessage, Quarantine},
 };
@@ -148,6 +150,9 @@ pub enum Kind<'a> {
     Replied { id: NodeId, connection: ConnectionId, response: &'a ClientResponse },
     /// The member learns that the connection is closed.
     ConnectionClosed { id: NodeId, connection: ConnectionId },
+    /// The member's client table has made a decision, which has not taken effect yet. `hosts` has the address of each
+    /// of its connections, and `served` counts those that are not over-limit.
+    TableDecided { id: NodeId, decision: TableDecision, hosts: &'a [Tenant], served: usize },
 
     // ---- Clients.
     ClientRestarted(u8),

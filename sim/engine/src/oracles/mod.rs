@@ -16,6 +16,7 @@ pub mod availability;
 pub mod callers;
 mod client_check;
 mod clones;
+pub mod connections;
 mod divergence;
 mod event;
 mod feature_levels;
@@ -45,6 +46,7 @@ pub mod wall_clocks;
 pub use event::{Event, Kind, OracleDependencies, Tally};
 
 use crate::{oracle::Violation, scenario::Scenario, system_under_test::ServiceUnderTest};
+use iosdb_core::{NodeId, connections::Calls};
 use std::{any::Any, sync::Arc};
 
 /// The result of an oracle's check.
@@ -59,6 +61,11 @@ pub trait WorkloadState: Any {
 
     /// Adds the notifications that a client waits for, so that the oracle `wakeup` can check that they arrive in time.
     fn add_waits(&self, _event: &Event<'_>, _client: u8, _waits: &mut waiters::ClientWaits) {}
+
+    /// The calls of a member's gateway, if this workload runs one.
+    fn gateway_calls(&mut self, _id: NodeId) -> Option<&mut dyn Calls> {
+        None
+    }
 }
 
 /// Runs `body` in a stack frame of its own. The frame of some rare checks is large enough for a whole node, and every
@@ -205,6 +212,7 @@ impl Oracles {
             record(workload.observe(&event));
         }
         record(clones::Clones.observe(&event));
+        record(connections::Connections.observe(&event));
         record(self.waiters.observe(&event, workloads));
         record(self.overload.observe(&event));
         record(self.survival.observe(&event));

@@ -1,6 +1,6 @@
 //! The default settings of a scenario, which are those of a real member and a real client.
 
-use super::{Cluster, GatewayLimits, NODES_MAX, Reach, Retention, SizeLimits};
+use super::{Cluster, ConnectionLimits, GatewayLimits, NODES_MAX, Reach, Retention, SizeLimits};
 use iosdb_core::{
     ConfigurationSpec, ConfiguredRole, JournalOptions, Nanos, Options, Participant, backup::RestoredLeases,
     client::ClientOptions,
@@ -37,6 +37,7 @@ impl Default for Cluster {
             size_limits: SizeLimits::default(),
             store_limits: WorkLimits::DEFAULT,
             gateway_limits: GatewayLimits::default(),
+            connection_limits: ConnectionLimits::default(),
             retention: Retention::default(),
             clients: 2,
             known_members: NODES_MAX,
@@ -100,6 +101,7 @@ impl Cluster {
             size_limits,
             store_limits,
             gateway_limits,
+            connection_limits: ConnectionLimits::default(),
             retention,
             options: Options { journal, ..Options::default() },
             wall_clocks: true,

@@ -354,6 +354,10 @@ record! { Cluster {
     "retention_time" => retention.time;
     "retention_small_bytes" => retention.small_bytes;
     "retention_store_bytes" => retention.store_bytes;
+    "clients_max" => connection_limits.connections;
+    "clients_memory" => connection_limits.memory;
+    "clients_pool" => connection_limits.pool;
+    "history_bytes_min" => connection_limits.history_bytes_min;
 } }
 
 record! { Links {

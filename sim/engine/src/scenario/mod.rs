@@ -30,6 +30,7 @@ pub mod assertion;
 mod call;
 pub mod check;
 mod command;
+mod connection_limits;
 mod defaults;
 mod directives;
 mod implied;
@@ -51,6 +52,7 @@ pub mod tokens;
 pub use argument::{ClientId, FaultDuration, Flap, Target};
 pub use call::Call;
 pub use command::{Command, CommandKind};
+pub use connection_limits::ConnectionLimits;
 pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
@@ -213,6 +215,8 @@ pub struct Cluster {
     pub store_limits: WorkLimits,
     /// The limits of every member's gateway.
     pub gateway_limits: GatewayLimits,
+    /// The limits of every member's client connections.
+    pub connection_limits: ConnectionLimits,
     /// When gateways compact the history.
     pub retention: Retention,
     /// The number of clients, 0 to [`CLIENTS_MAX`].

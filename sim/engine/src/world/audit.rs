@@ -55,6 +55,7 @@ impl World {
     }
 
     fn audit_member(&mut self, id: NodeId) {
+        self.audit_client_table(id);
         if !self.processes[usize::from(id.0)].has_flipped_bit {
             let config = &self.config_of(id);
             self.emit(Kind::AuditDue { id, config, was_ever_corrupted: self.budget.was_ever_corrupted(id) });

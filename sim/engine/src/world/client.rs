@@ -97,6 +97,10 @@ pub struct SimConnection {
     pub is_broken: bool,
     /// Whether the member has closed the connection, so that nothing more is received on it.
     pub is_closed: bool,
+    /// The connection's id in the member's client table, from its first request until it is closed.
+    pub table_id: Option<ConnectionId>,
+    /// Whether the table has closed the connection. Requests that wait for the member's processor are then dropped.
+    pub is_evicted: bool,
     /// The caller of this connection. It is set by the first request, and only in a run with user accounts.
     pub caller: Option<Caller>,
 }

@@ -271,6 +271,8 @@ impl World {
                 node,
                 is_broken: false,
                 is_closed: false,
+                table_id: None,
+                is_evicted: false,
                 caller: None,
             });
         }

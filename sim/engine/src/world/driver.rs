@@ -166,12 +166,16 @@ impl World {
             }
             Scheduled::Request { connection, request, .. } => {
                 let connection = *connection;
+                if connection != OPERATOR_CONNECTION && !self.admit_request(to, connection, request) {
+                    return;
+                }
                 self.outcome.coverage.record_request(request);
                 self.ghost().on_request(to, connection, request);
                 self.emit(Kind::RequestReceived { id: to, connection, request });
                 Some((request_key(request).fields, None))
             }
             Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
+                self.forget_connection(to, *connection);
                 self.emit(Kind::ConnectionClosed { id: to, connection: *connection });
                 None
             }
@@ -508,6 +512,18 @@ impl World {
             self.notify_workloads(WorldEvent::GatewayResponse { id, connection, response: &response });
             return self.trigger_after(&send_event);
         }
+        self.transmit_response((id, incarnation), connection, response);
+        self.trigger_after(&send_event)
+    }
+
+    /// Sends a response to a native client, unless its connection is closed.
+    pub(super) fn transmit_response(
+        &mut self,
+        (id, incarnation): (NodeId, IncarnationNumber),
+        connection: ConnectionId,
+        response: ClientResponse,
+    ) {
+        let fields = MessageFields { kind: MessageKind::Response, view: None, index: None };
         let position = connection.0 as usize;
         let sim_connection = self
             .connections
@@ -536,7 +552,6 @@ impl World {
                 self.break_after_loss(connection);
             }
         }
-        self.trigger_after(&send_event)
     }
 
     /// Submits a disk operation.

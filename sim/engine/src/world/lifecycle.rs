@@ -104,6 +104,7 @@ impl World {
         process.live_clone = None;
         process.paused = false;
         process.deferred_events.clear();
+        process.client_table = super::client_table::ClientTable::new(Default::default());
         process.device_reads.clear();
         process.has_flipped_bit = false;
         process.led_view = None;

@@ -61,9 +61,13 @@ impl World {
         self.outcome.coverage.record_limit(limit.name());
         let is_lowered = self.scenario.cluster.options.limits.get(limit) < Limits::DEFAULT.get(limit);
         if is_lowered && LOWERED[lowered::position(limit.name())].cost != Cost::Nothing {
-            (0..self.scenario.cluster.nodes).for_each(|id| self.emit(Kind::Disturbed(NodeId(id))));
-            self.liveness.calm.stop_measuring();
+            self.disturb_all_members();
         }
+    }
+
+    pub(super) fn disturb_all_members(&mut self) {
+        (0..self.scenario.cluster.nodes).for_each(|id| self.emit(Kind::Disturbed(NodeId(id))));
+        self.liveness.calm.stop_measuring();
     }
 
     /// Records a limit of the client if `request` shows that the client has reached that limit.
@@ -99,6 +103,11 @@ impl World {
     /// relies on the fact that a real connection breaks if it loses a message. After the loss of any other message, a
     /// simulated connection stays open.
     pub(super) fn break_after_loss(&mut self, connection: ConnectionId) {
+        self.close_at_member(connection);
+    }
+
+    /// Closes the member's end of a connection, and notifies the client.
+    pub(super) fn close_at_member(&mut self, connection: ConnectionId) {
         self.connections[connection.0 as usize].is_closed = true;
         let (client, member) = self.link_ends(connection);
         let delay = self.network.notification_delay(member, client, connection.0);

@@ -22,6 +22,7 @@
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver` | clients, and the loop around their steps |
+//! | [`client_table`] | the members' tables of client connections |
 //! | `logins` | the users as which clients log in |
 //! | `change_log` | the changes of the store, as the oracles and the history see them |
 //! | [`workload`] | the interface to the [store's workloads](crate::workloads), and to those of other crates |
@@ -54,6 +55,7 @@ pub(crate) mod calm;
 mod change_log;
 pub mod client;
 mod client_driver;
+pub mod client_table;
 mod clogged_links;
 pub mod clock;
 mod coverage;

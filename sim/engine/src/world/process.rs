@@ -1,6 +1,7 @@
 //! A simulated member: a machine with a disk and a clock and, most of the time, a running node.
 
 use super::{
+    client_table::ClientTable,
     clock::Clock,
     disk::SimDisk,
     event_queue::Handle,
@@ -43,6 +44,7 @@ pub struct Process {
     pub device_reads: Vec<(OpId, FileId, u64, u64)>,
     /// Scheduled events that are held back until the pause ends.
     pub deferred_events: Vec<Scheduled>,
+    pub client_table: ClientTable,
     /// The view that the member leads, according to its own trace events.
     pub led_view: Option<View>,
     /// For each peer: the peer's incarnation if the link to it is up.
@@ -127,6 +129,7 @@ impl Process {
             led_view: None,
             handed_over_at: None,
             links: vec![None; peers],
+            client_table: ClientTable::new(Default::default()),
             deadline: None,
             end_of_iteration: None,
             timer: None,

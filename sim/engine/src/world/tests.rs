@@ -570,6 +570,8 @@ fn messages_of_clients_are_encoded_and_decoded_too() {
                 node,
                 is_broken: false,
                 is_closed: false,
+                table_id: None,
+                is_evicted: false,
                 caller: None,
             });
             (world, node, ConnectionId(0))

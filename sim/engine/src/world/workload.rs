@@ -161,6 +161,8 @@ pub enum WorldEvent<'a> {
     GatewayResponse { id: NodeId, connection: ConnectionId, response: &'a ClientResponse },
     /// The node closes a connection of its gateway.
     GatewayConnectionClosed { id: NodeId, connection: ConnectionId },
+    /// The member's client table has evicted a client of the gateway.
+    GatewayClientEvicted { id: NodeId, connection: ConnectionId },
 
     /// A new process of the client is ready for requests, at the start of the run or after a restart.
     ClientStarted(u8),

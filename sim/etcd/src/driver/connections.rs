@@ -23,7 +23,7 @@ const DETECTION_TIME_MAX: Nanos = Nanos::millis(300);
 
 /// A TCP connection from an etcd client to the gateway of the member `node`.
 pub(super) struct Connection {
-    client: u8,
+    pub client: u8,
     pub node: NodeId,
     member_end: MemberEnd,
     /// The segments in flight to the client (index 0) and to the member (index 1). An empty segment ends the stream.
@@ -210,9 +210,10 @@ impl Driver<'_> {
             }
         }
         if bytes.is_empty() {
-            self.gateway(node).disconnect(id);
+            self.disconnect_at_gateway(node, id);
         } else {
             self.gateway(node).receive(id, bytes);
+            self.sim_gateway(node).table_ids.readable.insert(id);
         }
         self.state_mut().connections[connection].member_end =
             if bytes.is_empty() { MemberEnd::Closed } else { MemberEnd::Open };
@@ -227,7 +228,7 @@ impl Driver<'_> {
         let client = state.client;
         let node = state.node;
         if std::mem::replace(&mut state.member_end, MemberEnd::Closed) == MemberEnd::Open {
-            self.gateway(node).disconnect(ConnectionId(connection as u64));
+            self.disconnect_at_gateway(node, ConnectionId(connection as u64));
             self.wake_gateway(node);
         }
         self.wake_etcd_client(client);

@@ -5,7 +5,7 @@
 //! so it is silent whenever the simulator silences all clients. Its sessions expire meanwhile, and the gateway must
 //! recover from that.
 
-use super::{Driver, EtcdStep, Timer, operations::position_in_user_agent};
+use super::{Driver, EtcdStep, Timer, client_table::TableIds, operations::position_in_user_agent};
 use crate::{
     oracles::EtcdEvent,
     settings::{limits_of, retention_of},
@@ -19,22 +19,14 @@ use iosdb_core::{
 use iosdb_gateway::{Gateway, MemberStatus};
 use iosdb_sim::{
     Oracle,
-    internals::{
-        choice::Stream,
-        coverage::{CoveragePoint, GATEWAY_PREFIX},
-        oracles::Kind,
-        scenario::Retention,
-        world::Phase,
-    },
+    internals::{choice::Stream, coverage::GATEWAY_PREFIX, oracles::Kind, scenario::Retention, world::Phase},
 };
-use std::collections::BTreeMap;
 
 /// A member's gateway, with the state that its driver keeps.
 pub(super) struct SimGateway {
     pub gateway: Gateway,
     pub timer: Timer,
-    /// When each connection times out unless its client does something, on the member's clock.
-    deadlines: BTreeMap<ConnectionId, Time>,
+    pub table_ids: TableIds,
 }
 
 impl SimGateway {
@@ -66,12 +58,13 @@ impl Driver<'_> {
             }
             let mut gateway = Gateway::new("http", limits, seed);
             // No run reaches the default retention, so its periodic checks would only cost time.
-            if self.world.scenario.cluster.retention != Retention::default() {
-                gateway = gateway.with_retention(retention_of(self.world.scenario.cluster.retention));
+            let cluster = &self.world.scenario.cluster;
+            if cluster.retention != Retention::default() || cluster.connection_limits.has_pool() {
+                gateway = gateway.with_retention(retention_of(cluster.retention));
             }
             self.state_mut()
                 .gateways
-                .insert(id, SimGateway { gateway, timer: Timer::default(), deadlines: BTreeMap::new() });
+                .insert(id, SimGateway { gateway, timer: Timer::default(), table_ids: TableIds::default() });
         }
         &mut self.sim_gateway(id).gateway
     }
@@ -146,7 +139,7 @@ impl Driver<'_> {
             unavailability: member.unavailability,
             oldest: member.oldest_revision,
         });
-        self.time_out_connections(id, now);
+        self.read_connections(id);
         let gateway = self.gateway(id);
         let mut inputs = Vec::new();
         gateway.run_iteration(now, member);
@@ -169,7 +162,11 @@ impl Driver<'_> {
             );
         }
         self.flush_gateway(id);
-        if let Some(&deadline) = self.sim_gateway(id).deadlines.values().min() {
+        self.world.shed_client_memory(id);
+        if self.gateway(id).is_active() {
+            self.wake_gateway(id);
+        }
+        if let Some(deadline) = self.world.client_table(id).deadline() {
             self.schedule_gateway(
                 id,
                 self.world.processes[usize::from(id.0)].clock.simulated_time_of(self.world.now(), deadline),
@@ -184,18 +181,6 @@ impl Driver<'_> {
 
     pub(super) fn sim_gateway(&mut self, id: NodeId) -> &mut SimGateway {
         self.state_mut().gateways.get_mut(&id).expect("the member has a gateway")
-    }
-
-    /// Handles the connections whose deadline has passed: aborts a stalled stream, or else closes the connection.
-    fn time_out_connections(&mut self, id: NodeId, now: Time) {
-        for (connection, _) in Vec::from_iter(self.sim_gateway(id).deadlines.extract_if(.., |_, at| *at <= now)) {
-            if self.gateway(id).abort_stalled(now, connection) {
-                self.world.outcome.coverage.insert(CoveragePoint::EtcdStreamStalled);
-            } else if self.gateway(id).deadline_of(connection).is_some() {
-                self.gateway(id).disconnect(connection);
-                self.close_member_end(connection.0 as usize);
-            }
-        }
     }
 
     fn member_status(&self, id: NodeId) -> MemberStatus {
@@ -263,21 +248,16 @@ impl Driver<'_> {
     /// Sends the gateway's pending output, and closes the connections that the gateway has given up.
     fn flush_gateway(&mut self, id: NodeId) {
         for connection in self.gateway(id).take_connections_with_output() {
-            let SimGateway { gateway, deadlines, .. } = self.sim_gateway(id);
-            let bytes = gateway.take_output(connection);
-            deadlines.remove(&connection);
-            deadlines.extend(gateway.deadline_of(connection).map(|at| (connection, at)));
+            let bytes = self.gateway(id).take_output(connection);
+            self.record_output(id, connection, !bytes.is_empty());
             self.send_to_client(connection.0 as usize, bytes);
         }
         for (connection, _) in self.gateway(id).take_closed_connections() {
-            self.gateway(id).disconnect(connection);
+            self.disconnect_at_gateway(id, connection);
             self.close_member_end(connection.0 as usize);
         }
         for name in self.gateway(id).take_reached_limits() {
             self.world.outcome.coverage.record_limit(&format!("{GATEWAY_PREFIX}{name}"));
-        }
-        if self.gateway(id).is_active() {
-            self.wake_gateway(id);
         }
     }
 

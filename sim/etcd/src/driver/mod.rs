@@ -8,6 +8,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | [`gateways`] | the driver of a member's gateway |
+//! | [`client_table`] | a gateway's connections in its member's client table |
 //! | [`connections`] | byte streams on the simulated links |
 //! | [`calls`], [`json`] | the driver of a client: calls and timeouts |
 //! | [`unusual`] | invalid requests, and valid ones with unusual field values |
@@ -19,6 +20,7 @@
 mod alarms;
 mod auth;
 mod calls;
+mod client_table;
 mod connections;
 mod console;
 mod gateways;
@@ -32,7 +34,7 @@ mod unusual;
 mod watches;
 
 use crate::oracles::{EtcdCheck, EtcdEvent, retention::RetentionCheck};
-use iosdb_core::{Input, Nanos, NodeId, NodeSet, Time};
+use iosdb_core::{Input, Nanos, NodeId, NodeSet, Time, connections::Calls};
 use iosdb_sim::{
     Counter, Random, Scenario,
     internals::{
@@ -69,6 +71,10 @@ struct Driver<'w> {
 impl WorkloadState for State {
     fn observe(&mut self, event: &Event<'_>) -> Verdict {
         self.retention.observe(event).and(self.check.observe(event))
+    }
+
+    fn gateway_calls(&mut self, id: NodeId) -> Option<&mut dyn Calls> {
+        Some(self.gateways.get_mut(&id)?)
     }
 }
 
@@ -107,6 +113,7 @@ impl Workload for Etcd {
                 driver.respond_to_gateway(id, connection, response.clone());
             }
             WorldEvent::GatewayConnectionClosed { id, connection } => driver.close_for_gateway(id, connection),
+            WorldEvent::GatewayClientEvicted { id, connection } => driver.close_evicted_connection(id, connection),
             WorldEvent::ClientRestarted(client) => driver.restart_etcd_client(client),
             WorldEvent::ClientDisconnected(client) => driver.disconnect_etcd_client(client),
             WorldEvent::ClientResumed(client) => driver.wake_etcd_client(client),

@@ -237,7 +237,9 @@ impl EtcdCheck {
                     || may_have_timed_out(event, context)
                         && delay_causes.is_some_and(|delay_causes| delay_causes.at.is_some())
             }
-            (Reason::TooManyRequests, _) => capacity(limits) != capacity(defaults),
+            (Reason::TooManyRequests, _) => {
+                capacity(limits) != capacity(defaults) || event.scenario.cluster.connection_limits.is_lowered()
+            }
             (Reason::TimedOut, _) => may_have_timed_out(event, context),
             _ => true,
         }

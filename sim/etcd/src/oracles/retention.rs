@@ -36,7 +36,8 @@ impl RetentionCheck {
         let default = Retention::default();
         match event.kind {
             _ if retention.small_bytes == default.small_bytes && retention.time == default.time
-                || retention.store_bytes != default.store_bytes => {}
+                || retention.store_bytes != default.store_bytes
+                || event.scenario.cluster.connection_limits.has_pool() => {}
             Kind::StoreChanged(change) => _ = self.executed_at.insert(change.revision, event.now),
             Kind::RequestReceived { id, connection, request } if is_gateway(connection) => {
                 if let Body::Write { payload, .. } = &request.body
