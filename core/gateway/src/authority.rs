@@ -16,7 +16,7 @@
 //! longer than the authority that it replaces, so the server's table fills no faster than the client's. Thus the server
 //! evicts no field before the client does, and every index has the same meaning for both.
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use http::uri::Authority;
 use std::ops::Range;
 
@@ -30,6 +30,8 @@ pub(crate) const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
 const CONTINUATION: u8 = 9;
+/// The highest bit of a stream number is reserved.
+const STREAM_MASK: u32 = u32::MAX >> 1;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 /// The index of the name `:authority` in HPACK's static table.
@@ -59,6 +61,11 @@ pub(crate) struct AuthorityFilter {
     pub expensive_frames: usize,
     /// Counts the frames that may open a stream.
     pub new_streams: usize,
+    /// Counts the resets of streams that were opened since [`AuthorityFilter::begin_burst`].
+    pub early_resets: usize,
+    /// The highest stream that a frame has opened so far, and the highest before the current burst.
+    last_stream: u32,
+    last_stream_before_burst: u32,
 }
 
 impl Default for AuthorityFilter {
@@ -69,6 +76,9 @@ impl Default for AuthorityFilter {
             has_reset: false,
             expensive_frames: 0,
             new_streams: 0,
+            early_resets: 0,
+            last_stream: 0,
+            last_stream_before_burst: 0,
         }
     }
 }
@@ -99,16 +109,25 @@ impl AuthorityFilter {
                 out.extend_from_slice(&self.frame);
                 self.frame.clear();
             } else if self.frame.len() == length {
+                let stream = (&self.frame[5..]).get_u32() & STREAM_MASK;
                 if kind == HEADERS {
+                    self.last_stream = self.last_stream.max(stream);
                     self.new_streams += 1;
                     replace_authority(&self.frame, out);
                 } else {
                     self.has_reset |= kind == RST_STREAM;
+                    self.early_resets += usize::from(kind == RST_STREAM && stream > self.last_stream_before_burst);
                     out.extend_from_slice(&self.frame);
                 }
                 self.frame.clear();
             }
         }
+    }
+
+    /// Starts to count [`AuthorityFilter::early_resets`] anew.
+    pub fn begin_burst(&mut self) {
+        self.early_resets = 0;
+        self.last_stream_before_burst = self.last_stream;
     }
 
     /// Whether a `RST_STREAM` frame has arrived since the last call.

@@ -11,7 +11,7 @@ use crate::{
 };
 use bytes::BytesMut;
 pub use iosdb_core::connections::Scope;
-use iosdb_core::{Caller, Nanos, Time};
+use iosdb_core::{Caller, Nanos, Time, fair::Tenant};
 use std::{collections::BTreeSet, rc::Rc};
 
 /// The first bytes of a connection that speaks HTTP/2. No HTTP/1.1 method begins with them.
@@ -41,7 +41,7 @@ pub(crate) struct Connection {
     pub memory: usize,
     /// Whether the connection is queued for [`Protocol::convert_messages`].
     pub waits_for_conversion: bool,
-    /// Whether the connection is queued for [`Connection::advance`], because it is unauthenticated.
+    /// Whether the connection is queued for [`Connection::advance`].
     pub waits_to_advance: bool,
     /// Time of the first [`Connection::advance`].
     opened_at: Option<Time>,
@@ -90,6 +90,11 @@ impl Connection {
     /// Whether the limits for unauthenticated clients apply.
     pub fn is_unauthenticated(&self, is_auth_enabled: bool) -> bool {
         self.scope == Scope::Monitoring || is_auth_enabled && self.has_no_user()
+    }
+
+    /// The tenant that is charged for work whose caller is not known yet.
+    pub fn tenant(&self) -> Tenant {
+        self.last_login.as_ref().unwrap_or(&self.caller).borrowed().tenant()
     }
 
     /// Received bytes that have not been parsed yet.

@@ -11,7 +11,7 @@ use crate::{
     exchange::rejection_for_unauthenticated,
     faults::{FaultDecider, Plan},
     grpc::CallOptions,
-    http2::STREAM_OVERHEAD_BYTES,
+    http2::{PARSED_BYTES_MAX, STREAM_OVERHEAD_BYTES},
     ids::{CallId, HttpOrigin, HttpRequestId, RequestId, StreamId},
     json,
     limits::{Limits, ReachedLimits, UNAUTHENTICATED_BYTES_MAX, UNAUTHENTICATED_CALLS_MAX},
@@ -49,6 +49,13 @@ const UNAUTHENTICATED_BYTE_WORK: Work = 128;
 const UNAUTHENTICATED_BYTES_MIN: usize = 512;
 /// The work of handling one event of an unauthenticated connection.
 const UNAUTHENTICATED_EVENT_WORK: Work = 2000;
+/// The work of parsing a byte from any other connection.
+const BYTE_WORK: Work = 8;
+/// The work of opening a stream and starting its call. It is spent even if the client cancels the call at once.
+const OPEN_WORK: Work = 10 * work::RESPONSE;
+/// In each round of an iteration, parsing, conversions and calls may each use the budget divided by this number. So
+/// none of them starves the others.
+const ROUND_DIVISOR: usize = 4;
 
 /// An HTTP request outside the etcd API. The driver responds to it with [`Gateway::respond_to`].
 #[derive(Debug)]
@@ -98,8 +105,10 @@ pub struct Gateway {
     connections: BTreeMap<ConnectionId, Connection>,
     /// Connections that may have pending work.
     active_connections: BTreeSet<ConnectionId>,
-    /// The active connections that are unauthenticated. They share a limited work budget in each iteration.
-    unauthenticated_connections: FairQueue<(Tenant, ConnectionId)>,
+    /// The active connections whose input has to wait for its share of the budget. Unauthenticated ones always wait.
+    connections_to_parse: FairQueue<(Tenant, ConnectionId)>,
+    /// The work that is left of [`Limits::work_per_turn`] in the driver's current loop iteration.
+    budget: Work,
     connections_with_output: BTreeSet<ConnectionId>,
     /// Connections with messages that wait for [`Protocol::convert_messages`].
     connections_to_convert: FairQueue<(Tenant, ConnectionId)>,
@@ -135,7 +144,8 @@ impl Gateway {
             http_rules: Rc::default(),
             connections: BTreeMap::new(),
             active_connections: BTreeSet::new(),
-            unauthenticated_connections: FairQueue::default(),
+            connections_to_parse: FairQueue::default(),
+            budget: limits.work_per_turn as Work,
             connections_with_output: BTreeSet::new(),
             connections_to_convert: FairQueue::default(),
             connection_memory: 0,
@@ -329,6 +339,10 @@ impl Gateway {
             if is_output_blocked || state.unread_bytes() >= UNAUTHENTICATED_INPUT_MAX {
                 return false;
             }
+        }
+        // While the gateway is behind with parsing, further input waits in the client's socket.
+        if state.waits_to_advance && state.unread_bytes() >= PARSED_BYTES_MAX {
+            return false;
         }
         (state.has_had_user || state.auth_checks.is_empty()) && state.protocol().is_none_or(Protocol::accepts_input)
     }
@@ -689,7 +703,7 @@ impl Gateway {
     /// Whether [`Gateway::run_iteration`] has pending work.
     pub fn is_active(&self) -> bool {
         !self.active_connections.is_empty()
-            || !self.unauthenticated_connections.is_empty()
+            || !self.connections_to_parse.is_empty()
             || !self.connections_to_convert.is_empty()
             || self.calls.is_ready()
             || !self.logins.is_empty()
@@ -718,6 +732,18 @@ impl Gateway {
 
     /// Advances connections and calls, up to [`Limits::work_per_turn`]. See also [`Gateway::is_active`].
     pub fn run_iteration(&mut self, now: Time, member: MemberStatus) {
+        self.renew_budget();
+        self.continue_iteration(now, member);
+    }
+
+    /// Begins a new iteration, with the whole of [`Limits::work_per_turn`].
+    pub fn renew_budget(&mut self) {
+        self.budget = self.limits.work_per_turn as Work;
+    }
+
+    /// Like [`Gateway::run_iteration`], with the budget that is left since [`Gateway::renew_budget`]. It suits a driver
+    /// that runs the gateway both before and after its node in one loop iteration.
+    pub fn continue_iteration(&mut self, now: Time, member: MemberStatus) {
         let was_started = self.calls.has_member_started();
         self.calls.advance_time_and_status(now, member);
         // The member has entered quarantine. Close its connections, because a client's load balancer skips a member
@@ -725,71 +751,79 @@ impl Gateway {
         if was_started && !self.calls.has_member_started() {
             self.end_connections(now);
         }
-        self.run_iteration_while_starting(now);
+        self.run_rounds(now);
     }
 
     /// The part of [`Gateway::run_iteration`] that needs no member status. The driver calls it directly while the
     /// member is starting. During that time, calls are rejected, and HTTP/2 connections are closed.
     pub fn run_iteration_while_starting(&mut self, now: Time) {
-        self.call_counts.now = now;
-        self.calls.advance_revision_floor(now);
-        let mut conversion_budget = self.limits.work_per_turn as Work;
-        let mut call_budget = self.limits.work_per_turn as Work;
-        let mut unauthenticated_budget = self.limits.work_per_turn as Work;
-        let is_auth_enabled = self.is_auth_enabled();
-        loop {
-            self.convert_messages(&mut conversion_budget);
-            self.calls.run(&mut call_budget);
-            self.deliver_outputs();
-            let active_connections = std::mem::take(&mut self.active_connections);
-            if active_connections.is_empty()
-                && (self.unauthenticated_connections.is_empty() || unauthenticated_budget == 0)
-            {
-                break;
-            }
-            for connection in active_connections {
-                if let Some(state) = self.connections.get_mut(&connection)
-                    && state.is_unauthenticated(is_auth_enabled)
-                {
-                    if !std::mem::replace(&mut state.waits_to_advance, true) {
-                        let tenant = state.caller.borrowed().tenant();
-                        self.unauthenticated_connections.push_back(tenant, 1, (tenant, connection));
-                    }
-                    continue;
-                }
-                self.advance(now, connection);
-                let work = self.protocol(connection).map_or(0, Protocol::polling_work);
-                conversion_budget = conversion_budget.saturating_sub(work);
-                call_budget = call_budget.saturating_sub(work);
-            }
-            self.advance_unauthenticated(now, &mut unauthenticated_budget);
-        }
-        self.reached_limits.record("work_per_turn", conversion_budget.min(call_budget) == 0);
+        self.renew_budget();
+        self.run_rounds(now);
     }
 
-    /// Advances unauthenticated connections until `budget` is used up. IP addresses are served round-robin.
+    /// Runs rounds until no work is left, or the budget is used up. A round that begins without any budget only
+    /// delivers the output that is ready.
+    fn run_rounds(&mut self, now: Time) {
+        self.call_counts.now = now;
+        self.calls.advance_revision_floor(now);
+        loop {
+            let share = self.budget.min(self.limits.work_per_turn.div_ceil(ROUND_DIVISOR) as Work);
+            let work = self.convert_messages(share) + self.calls.run(share);
+            self.deliver_outputs();
+            let work = work + self.advance_connections(now, share);
+            self.budget = self.budget.saturating_sub(work);
+            if work == 0 || self.budget == 0 {
+                break;
+            }
+        }
+        self.reached_limits.record("work_per_turn", self.budget == 0);
+    }
+
+    /// Advances the active connections, and returns the work. Those with input share `budget`, tenant by tenant.
     ///
-    /// The driver limits how much it reads from such connections in one iteration, but that is not enough: a client can
-    /// send its input slowly to many blocked connections, and then have all of them unblocked at once.
-    fn advance_unauthenticated(&mut self, now: Time, budget: &mut Work) {
-        while let Some((tenant, id)) = self.unauthenticated_connections.pop_front_if(|_| *budget > 0) {
+    /// The driver limits how much it reads in one iteration, but that is not enough: a few bytes can start a call, and
+    /// a client can send its input slowly to many blocked connections, and then have all of them unblocked at once.
+    fn advance_connections(&mut self, now: Time, budget: Work) -> Work {
+        let is_auth_enabled = self.is_auth_enabled();
+        let mut output_work = 0;
+        let mut input_work = 0;
+        for id in std::mem::take(&mut self.active_connections) {
+            let Some(state) = self.connections.get(&id) else { continue };
+            if state.is_unauthenticated(is_auth_enabled) {
+                self.queue_parsing(id);
+            } else if state.unread_bytes() == 0 {
+                output_work += self.advance(now, id);
+            } else if input_work < budget && self.connections_to_parse.is_empty() {
+                input_work += self.advance(now, id);
+            } else {
+                self.queue_parsing(id);
+            }
+        }
+        while let Some((tenant, id)) = self.connections_to_parse.pop_front_if(|_| input_work < budget) {
             let Some(state) = self.connections.get_mut(&id) else { continue };
             state.waits_to_advance = false;
-            let bytes = state.unread_bytes().max(UNAUTHENTICATED_BYTES_MIN);
-            let event_count = self.advance(now, id);
-            let work = bytes as Work * UNAUTHENTICATED_BYTE_WORK
-                + event_count as Work * UNAUTHENTICATED_EVENT_WORK
-                + self.protocol(id).map_or(0, Protocol::polling_work);
-            self.unauthenticated_connections.charge(tenant, work::as_bytes(work));
-            *budget = budget.saturating_sub(work);
+            let work = self.advance(now, id);
+            self.connections_to_parse.charge(tenant, work::as_bytes(work));
+            input_work += work;
+        }
+        output_work + input_work
+    }
+
+    fn queue_parsing(&mut self, id: ConnectionId) {
+        if let Some(state) = self.connections.get_mut(&id)
+            && !std::mem::replace(&mut state.waits_to_advance, true)
+        {
+            let tenant = state.tenant();
+            self.connections_to_parse.push_back(tenant, 1, (tenant, id));
         }
     }
 
     /// Decompresses gzip messages and renders JSON until `budget` is used up. A fair queue alternates between the
-    /// tenants.
-    fn convert_messages(&mut self, budget: &mut Work) {
+    /// tenants. Returns the work.
+    fn convert_messages(&mut self, budget: Work) -> Work {
+        let mut total = 0;
         let slice = self.limits.work_per_turn.div_ceil(8) as Work;
-        while let Some((tenant, id)) = self.connections_to_convert.pop_front_if(|_| *budget > 0) {
+        while let Some((tenant, id)) = self.connections_to_convert.pop_front_if(|_| total < budget) {
             let Some(state) = self.connections.get_mut(&id) else { continue };
             state.waits_for_conversion = false;
             let Some(protocol) = state.protocol_mut() else { continue };
@@ -799,8 +833,9 @@ impl Gateway {
             self.active_connections.insert(id);
             self.queue_conversion(id);
             self.connections_to_convert.charge(tenant, work::as_bytes(work));
-            *budget = budget.saturating_sub(work);
+            total += work;
         }
+        total
     }
 
     fn queue_conversion(&mut self, id: ConnectionId) {
@@ -809,7 +844,7 @@ impl Gateway {
             && state.protocol().is_some_and(Protocol::needs_conversion)
         {
             state.waits_for_conversion = true;
-            let tenant = state.last_login.as_ref().unwrap_or(&state.caller).borrowed().tenant();
+            let tenant = state.tenant();
             self.connections_to_convert.push_back(tenant, 1, (tenant, id));
         }
     }
@@ -824,7 +859,7 @@ impl Gateway {
     pub fn stop(&mut self, now: Time) {
         self.end_connections(now);
         self.active_connections.clear();
-        self.unauthenticated_connections = FairQueue::default();
+        self.connections_to_parse = FairQueue::default();
     }
 
     fn end_connections(&mut self, now: Time) {
@@ -838,9 +873,11 @@ impl Gateway {
         }
     }
 
-    /// Lets a connection process its input and output, and handles the resulting events. Returns the number of events.
-    fn advance(&mut self, now: Time, id: ConnectionId) -> usize {
+    /// Lets a connection process its input and output, and handles the resulting events. Returns the work.
+    fn advance(&mut self, now: Time, id: ConnectionId) -> Work {
+        let is_auth_enabled = self.is_auth_enabled();
         let Some(connection) = self.connections.get_mut(&id) else { return 0 };
+        let unread_bytes = connection.unread_bytes();
         let mut events = Vec::new();
         // Do not respond to the HTTP/2 preface while the member is starting. If a gRPC client got a response, it would
         // send its calls to this member, and would not retry a rejected write.
@@ -852,19 +889,29 @@ impl Gateway {
         } else {
             connection.advance(now, &mut events)
         };
+        let input_work = if connection.is_unauthenticated(is_auth_enabled) {
+            unread_bytes.max(UNAUTHENTICATED_BYTES_MIN) as Work * UNAUTHENTICATED_BYTE_WORK
+                + events.len() as Work * UNAUTHENTICATED_EVENT_WORK
+        } else {
+            unread_bytes.saturating_sub(connection.unread_bytes()) as Work * BYTE_WORK
+                + events.iter().map(work_of).sum::<Work>()
+        };
+        let work = input_work + connection.protocol().map_or(work::SEARCH, Protocol::polling_work);
         if result.is_ok() {
+            if connection.protocol().is_some_and(Protocol::has_deferred_input) {
+                self.queue_parsing(id);
+            }
             self.queue_conversion(id);
         }
         self.update_memory(id);
         self.connections_with_output.insert(id);
-        let event_count = events.len();
         for event in events {
             self.handle_event(id, event);
         }
         if let Err(reason) = result {
             self.close(id, reason);
         }
-        event_count
+        work
     }
 
     /// Closes a connection once its remaining output is sent.
@@ -1015,7 +1062,8 @@ impl Gateway {
                 }
             };
             let client = (caller, self.is_confidential(stream.connection));
-            let call = self.calls.start(client, options, |call| {
+            let tenant = self.connections[&stream.connection].tenant();
+            let call = self.calls.start_in_queue_of(tenant, client, options, |call| {
                 // This comes before the check of the credentials, because a learner rejects a stream with another code.
                 if services::is_stream(path) {
                     call.mark_as_stream();
@@ -1139,5 +1187,13 @@ impl Gateway {
         }
         self.decrement_in_flight(stream.connection);
         Some(stream)
+    }
+}
+
+/// The work of producing and handling an event of an authenticated connection.
+fn work_of(event: &Event) -> Work {
+    match event {
+        Event::Open { .. } | Event::Request { .. } | Event::Responded(_) => OPEN_WORK,
+        _ => work::RESPONSE,
     }
 }

@@ -88,10 +88,9 @@ pub struct Limits {
     pub refresh_batch_max: usize,
     /// Maximum number of ended watches that a stream remembers, so that their client can still cancel them.
     pub ended_watches_max: usize,
-    /// The [work](iosdb_core::work) budget of one iteration. Three budgets have this size: one for calls, one for gzip
-    /// and JSON, and one for the input of unauthenticated connections. The last unit of work may exceed its budget. An
-    /// iteration must be short, because no heartbeat is sent during it, and a CPU limit of 0.05 cores makes it twenty
-    /// times as long.
+    /// The [work](iosdb_core::work) budget of one iteration. It covers all work of the gateway: parsing, gzip and JSON,
+    /// calls, and output. The last round of an iteration may exceed it. An iteration must be short, because no
+    /// heartbeat is sent during it, and a CPU limit of 0.05 cores makes it twenty times as long.
     pub work_per_turn: usize,
 }
 

@@ -123,6 +123,11 @@ pub(crate) trait Protocol {
         self.pipe().unread_bytes() < INPUT_MAX
     }
 
+    /// Whether the last [`Protocol::advance`] has left input for the next one, only to keep its work short.
+    fn has_deferred_input(&self) -> bool {
+        false
+    }
+
     /// The client has closed its sending direction.
     fn end_of_input(&mut self) {
         self.pipe().end();
@@ -214,6 +219,8 @@ struct Buffers {
     /// `input` has grown beyond [`INPUT_RETAINED_MAX`]. `input.capacity()` does not show this, because reading reduces
     /// the capacity.
     is_input_large: bool,
+    /// How many more bytes `h2` may read.
+    read_allowance: Option<usize>,
     output: BytesMut,
     /// `None` means [`OUTPUT_MAX`].
     output_bytes_max: Option<usize>,
@@ -267,6 +274,17 @@ impl Pipe {
         self.0.borrow_mut().output_bytes_max = Some(bytes_max);
     }
 
+    /// Lets `h2` read only this many more bytes, until the next call.
+    pub fn allow_reading(&self, bytes: usize) {
+        self.0.borrow_mut().read_allowance = Some(bytes);
+    }
+
+    /// Whether input waits only because of [`Pipe::allow_reading`].
+    pub fn has_deferred_input(&self) -> bool {
+        let buffers = self.0.borrow();
+        buffers.read_allowance == Some(0) && !buffers.input.is_empty()
+    }
+
     pub fn take_output(&self) -> Bytes {
         let output = &mut self.0.borrow_mut().output;
         if output.len() > OUTPUT_RETAINED_MAX { std::mem::take(output).freeze() } else { output.split().freeze() }
@@ -299,7 +317,14 @@ impl Pipe {
 /// `h2` reads and writes through the I/O traits of `tokio`.
 impl AsyncRead for Pipe {
     fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.read(into.remaining(), |bytes| into.put_slice(bytes))
+        if self.has_deferred_input() {
+            return Poll::Pending;
+        }
+        let allowance = self.0.borrow().read_allowance;
+        let space = into.remaining();
+        let result = self.read(space.min(allowance.unwrap_or(space)), |bytes| into.put_slice(bytes));
+        self.0.borrow_mut().read_allowance = allowance.map(|bytes| bytes - (space - into.remaining()));
+        result
     }
 }
 

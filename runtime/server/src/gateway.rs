@@ -85,6 +85,8 @@ pub trait Gateway: Calls {
     }
     /// Advances all requests, and appends inputs for the node to `inputs`.
     fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<LoginResult>;
+    /// Ends a loop iteration. All calls of `serve` in one iteration share one budget of work.
+    fn renew_budget(&mut self) {}
     /// Called instead of `serve` until the node is open. With `lacks_data`, the member is waiting to join a cluster.
     fn serve_without_node(&mut self, _now: Time, _lacks_data: bool) {}
     fn on_node_response(&mut self, _now: Time, _local: ConnectionId, _response: ClientResponse) {}

@@ -49,7 +49,7 @@ use inbox::{Completion, Inbox};
 use iosdb_core::{
     Caller, ConnectionId, Input, Nanos, Revision, Time, Unavailable,
     client::{ExecutionMode, Outcome, WhyNotDone},
-    fair::FairQueue,
+    fair::{FairQueue, Tenant},
     message::{ClientResponse, ReadMode, Rejection, ReportedRole, RequestKey},
     work::{self, Work},
 };
@@ -274,11 +274,12 @@ impl Calls {
             .min()
     }
 
-    /// Polls calls until none is ready, or `budget` is used up.
-    pub fn run(&mut self, budget: &mut Work) {
+    /// Polls calls until none is ready, or `budget` is used up. Returns the work.
+    pub fn run(&mut self, budget: Work) -> Work {
+        let mut total = 0;
         let context = &mut Context::from_waker(Waker::noop());
         self.deliver_completions();
-        while let Some(call) = self.ready.pop_front_if(|_| *budget > 0) {
+        while let Some(call) = self.ready.pop_front_if(|_| total < budget) {
             let Some(task) = self.tasks.get_mut(&call) else { continue };
             self.shared.borrow_mut().slice = PollWork { is_resumed: task.has_yielded, ..PollWork::default() };
             let polled = task.future.as_mut().poll(context);
@@ -298,8 +299,9 @@ impl Calls {
             }
             self.deliver_completions();
             self.ready.charge(tenant, work::as_bytes(work));
-            *budget = budget.saturating_sub(MESSAGE_WORK + work);
+            total += MESSAGE_WORK + work;
         }
+        total
     }
 
     fn wake(&mut self, call: CallId) {
@@ -337,6 +339,18 @@ impl Calls {
     /// Starts a call. `is_confidential` says whether the connection of the caller may carry a password.
     pub fn start(
         &mut self,
+        client: (Caller, bool),
+        options: CallOptions,
+        serve: impl FnOnce(Call) -> CallFuture,
+    ) -> CallId {
+        self.start_in_queue_of(client.0.borrowed().tenant(), client, options, serve)
+    }
+
+    /// Starts a call that waits for its first poll among the calls of `tenant`. Only that poll authenticates the call,
+    /// so in the queue of its caller it would wait behind all users at the same IP address.
+    pub fn start_in_queue_of(
+        &mut self,
+        tenant: Tenant,
         (caller, is_confidential): (Caller, bool),
         options: CallOptions,
         serve: impl FnOnce(Call) -> CallFuture,
@@ -360,9 +374,9 @@ impl Calls {
             inbox: inbox.clone(),
             shared: self.shared.clone(),
         });
-        self.tasks.insert(id, Task { future, inbox, is_ready: false, has_yielded: false });
+        self.tasks.insert(id, Task { future, inbox, is_ready: true, has_yielded: false });
         self.leader_required.extend(options.needs_leader.then_some(id));
-        self.wake(id);
+        self.ready.push_back(tenant, work::as_bytes(MESSAGE_WORK), id);
         id
     }
 
@@ -418,8 +432,8 @@ impl Calls {
     pub fn stop(&mut self) {
         self.shared.borrow_mut().is_stopping = true;
         self.wake_all();
-        let mut budget = self.shared.borrow().limits.work_per_turn as Work;
-        self.run(&mut budget);
+        let budget = self.shared.borrow().limits.work_per_turn as Work;
+        self.run(budget);
         self.shared.borrow_mut().is_stopping = false;
         for call in self.tasks.keys().copied().collect::<Vec<_>>() {
             self.end(call, Err(error::STOPPED));

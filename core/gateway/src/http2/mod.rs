@@ -53,6 +53,8 @@ const EARLY_RESETS_MAX: usize = 2048;
 /// Maximum number of unread `SETTINGS` and `GOAWAY` frames. They are expensive, because `h2` visits all streams for
 /// each.
 const EXPENSIVE_FRAMES_MAX: usize = 16;
+/// One [`Protocol::advance`] parses at most this many bytes. That keeps it short, although 15 bytes can open a stream.
+pub(crate) const PARSED_BYTES_MAX: usize = 16 << 10;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// The memory overhead of a stream in bytes: the stream's state here and in `h2`, and the state of its call.
 pub(crate) const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
@@ -156,8 +158,8 @@ impl Http2Connection {
 
     fn receive_requests(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) {
         let has_resets = self.has_resets;
-        // Keep the flag while the pipe is full: `h2` is then blocked on writing, and might not have read the resets.
-        self.has_resets &= self.pipe.is_full();
+        // Keep the flag while `h2` might not have read the resets: it is blocked on writing, or some input is deferred.
+        self.has_resets &= self.pipe.is_full() || self.pipe.has_deferred_input();
         self.calls.extend(self.idle.take_woken());
         let becomes_idle = |number: &u32, stream: &mut call::Stream| {
             if !stream.count_quiet_poll() {
@@ -242,6 +244,9 @@ impl Protocol for Http2Connection {
         if self.pipe.unread_bytes() == 0 {
             self.filter.expensive_frames = 0;
         }
+        if self.pipe.unread_bytes() < PARSED_BYTES_MAX {
+            self.filter.begin_burst();
+        }
         self.pipe.receive(|input| self.filter.process(bytes, input));
         self.has_resets |= self.filter.take_reset_flag();
         self.retained.record_input(bytes.len(), self.stream_count());
@@ -251,6 +256,10 @@ impl Protocol for Http2Connection {
         let output = self.pipe.take_output();
         self.retained.record_output(&output);
         output
+    }
+
+    fn has_deferred_input(&self) -> bool {
+        self.pipe.has_deferred_input()
     }
 
     fn retained_bytes(&self) -> usize {
@@ -377,6 +386,11 @@ impl Protocol for Http2Connection {
         if self.filter.expensive_frames > EXPENSIVE_FRAMES_MAX {
             return Err("it sends a flood of SETTINGS or GOAWAY frames".to_owned());
         }
+        // `h2` has the same limit, but sees only a part of a burst at a time.
+        if self.filter.early_resets > EARLY_RESETS_MAX {
+            return Err("it resets a flood of streams before they are accepted".to_owned());
+        }
+        self.pipe.allow_reading(PARSED_BYTES_MAX);
         let context = &mut Context::from_waker(Waker::noop());
         if let ConnectionPhase::Handshake(handshake) = &mut self.phase {
             match Pin::new(handshake).poll(context) {

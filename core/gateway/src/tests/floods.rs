@@ -1,9 +1,10 @@
-//! Tests that limit the work and the memory that an unauthenticated client can cause in `h2` and `hyper`.
+//! Tests that limit the work and the memory that one client can cause in `h2` and `hyper`.
 
-use super::{World, users::world_with_auth};
+use super::{CONNECTION, World, users::world_with_auth};
+use crate::messages::etcdserverpb::PutRequest;
 use bytes::Bytes;
 use http::Response;
-use iosdb_core::ConnectionId;
+use iosdb_core::{Caller, ConnectionId, message::Body};
 
 const FLOOD: ConnectionId = ConnectionId(100);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -133,4 +134,74 @@ fn input_that_has_piled_up_behind_blocked_requests_is_parsed_over_many_iteration
         responses = total;
     }
     assert!(responses >= CONNECTIONS * 90, "{responses}");
+}
+
+/// The headers of a call of `MemberList`. The first stream adds its fields to the table of HPACK, so that the others
+/// need a byte for each.
+fn member_list(stream: u32) -> Vec<u8> {
+    let fields =
+        [(":path", "/etcdserverpb.Cluster/MemberList"), ("content-type", "application/grpc"), ("token", "secret.4")];
+    let spell = |(name, value): (&str, &str)| {
+        [&[0x40, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
+    };
+    let fields = if stream == 1 { fields.map(spell).concat() } else { vec![0xc0, 0xbf, 0xbe] };
+    let headers = frame(HEADERS, END_HEADERS, stream, &[&POST[..2], &fields].concat());
+    [headers, frame(DATA, END_STREAM, stream, &[0; 5])].concat()
+}
+
+fn started_calls(world: &World) -> u64 {
+    world.gateway.call_counts().methods().map(|(_, counts)| counts.started).sum()
+}
+
+#[test]
+fn calls_that_are_cancelled_at_once_are_started_over_many_iterations() {
+    const CONNECTIONS: u64 = 8;
+    const CALLS: u32 = 1500;
+    let world = &mut World::new();
+    let calls =
+        for_streams(CALLS, |stream| [member_list(stream), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat());
+    for connection in (0..CONNECTIONS).map(|number| ConnectionId(FLOOD.0 + number)) {
+        world.gateway.connect(connection);
+        world.gateway.receive(connection, &[PREFACE, &calls].concat());
+    }
+    let mut started = 0;
+    while world.gateway.is_active() {
+        // A server runs the gateway up to four times in one iteration of its loop.
+        world.gateway.renew_budget();
+        (0..4).for_each(|_| world.gateway.continue_iteration(world.now, world.member()));
+        world.serve_requests();
+        let total = started_calls(world);
+        // The budget pays for about 350 calls, and the last 16 KiB that are parsed may add 390.
+        assert!(total - started <= 800, "{} calls in one iteration", total - started);
+        started = total;
+    }
+    assert_eq!(started, CONNECTIONS * u64::from(CALLS));
+}
+
+#[test]
+fn a_call_does_not_wait_behind_the_calls_of_another_connection_from_its_address() {
+    let world = &mut world_with_auth();
+    let host = Caller::from_address(([10, 0, 0, 7], 1).into());
+    world.gateway.set_caller(CONNECTION, host.clone());
+    world.gateway.connect(FLOOD);
+    world.gateway.set_caller(FLOOD, host);
+    world.gateway.receive(FLOOD, &[PREFACE, &member_list(1)].concat());
+    world.run();
+    let calls: Vec<u8> = (1..8000).flat_map(|number| member_list(2 * number + 1)).collect();
+    world.gateway.receive(FLOOD, &calls);
+    while started_calls(world) < 8000 {
+        world.gateway.run_iteration(world.now, world.member());
+        world.gateway.take_output(FLOOD);
+    }
+    let mut call = world.open("/etcdserverpb.KV/Put", &[("token", "secret.4")]);
+    call.send(&PutRequest { key: "k".into(), ..Default::default() });
+    call.close();
+    world.client.advance().unwrap();
+    world.gateway.receive(CONNECTION, &world.client.take_output());
+    world.requests.clear();
+    for _ in 0..4 {
+        world.gateway.run_iteration(world.now, world.member());
+        world.serve_requests();
+    }
+    assert!(world.requests.iter().any(|(_, request)| matches!(request.body, Body::Write { .. })));
 }

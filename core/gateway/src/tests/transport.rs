@@ -365,7 +365,7 @@ fn decompression_is_limited_per_iteration() {
         assert!(world.gateway.memory() < 5 << 20);
         world.serve_requests()
     };
-    assert_eq!([(); 5].map(run_iteration), [2; 5]);
+    assert_eq!([(); 5].map(run_iteration), [1; 5]);
 }
 
 #[test]
@@ -419,7 +419,9 @@ fn a_stream_beyond_the_limit_of_its_connection_is_rejected() {
         let mut sent = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..]].concat();
         (0..=streams_max).for_each(|number| sent.extend(frame(1, 4, 2 * number + 1, b"\x83\x86\x84\x01\x01h")));
         world.gateway.receive(CONNECTION, &sent);
-        world.gateway.run_iteration(world.now, world.member());
+        while world.gateway.is_active() {
+            world.gateway.run_iteration(world.now, world.member());
+        }
         let output = world.gateway.take_output(CONNECTION);
         let rejections = [streams_max - 1, streams_max].map(|number| frame(3, 0, 2 * number + 1, &[0, 0, 0, 7]));
         assert_eq!(

@@ -188,6 +188,7 @@ impl Fixture {
                 unix_ns: 0,
             };
             let diagnostics = (detail == StatusDetail::Diagnostics).then(|| Box::new(self.diagnostics()));
+            self.clients.gateway.renew_budget();
             self.clients.serve(self.now, NodeStatus { member, diagnostics }, &mut self.inputs);
         }
         self.clients.flush(self.now, &mut self.inputs);

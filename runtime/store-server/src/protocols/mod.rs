@@ -231,7 +231,7 @@ impl Gateway for StoreGateway {
             storage,
             unix_ns,
         };
-        self.etcd.run_iteration(now, member);
+        self.etcd.continue_iteration(now, member);
         self.passwords.run_iteration(now, &mut self.etcd);
         self.router.route(now, &mut self.etcd, follows_other_member);
         self.etcd.take_inputs(inputs);
@@ -256,6 +256,7 @@ impl Gateway for StoreGateway {
 
     forward! {
         fn set_scope(&mut; id: ConnectionId, scope: Scope);
+        fn renew_budget(&mut;);
         fn limit_history(&mut; bytes: u64);
         fn receive(&mut; id: ConnectionId, bytes: &[u8]);
         fn end_of_input(&mut; id: ConnectionId);
