@@ -793,18 +793,30 @@ impl Gateway {
                 self.queue_parsing(id);
             } else if state.unread_bytes() == 0 {
                 output_work += self.advance(now, id);
-            } else if input_work < budget && self.connections_to_parse.is_empty() {
+            } else if input_work < budget
+                && self.connections_to_parse.is_empty()
+                && !self.calls.has_backlog(|| state.tenant())
+            {
                 input_work += self.advance(now, id);
             } else {
                 self.queue_parsing(id);
             }
         }
+        let mut postponed = Vec::new();
         while let Some((tenant, id)) = self.connections_to_parse.pop_front_if(|_| input_work < budget) {
             let Some(state) = self.connections.get_mut(&id) else { continue };
+            if self.calls.has_backlog(|| tenant) {
+                postponed.push((tenant, id));
+                input_work += work::SEARCH;
+                continue;
+            }
             state.waits_to_advance = false;
             let work = self.advance(now, id);
             self.connections_to_parse.charge(tenant, work::as_bytes(work));
             input_work += work;
+        }
+        for (tenant, id) in postponed.into_iter().rev() {
+            self.connections_to_parse.push_front(tenant, 1, (tenant, id));
         }
         output_work + input_work
     }

@@ -49,7 +49,7 @@ use inbox::{Completion, Inbox};
 use iosdb_core::{
     Caller, ConnectionId, Input, Nanos, Revision, Time, Unavailable,
     client::{ExecutionMode, Outcome, WhyNotDone},
-    fair::{FairQueue, Tenant},
+    fair::{FairQueue, Shares, Tenant},
     message::{ClientResponse, ReadMode, Rejection, ReportedRole, RequestKey},
     work::{self, Work},
 };
@@ -65,6 +65,9 @@ use std::{
 
 /// How long a member may be without a leader before it ends the streaming calls that require a leader.
 const NO_LEADER_TIMEOUT: Nanos = Nanos::secs(3);
+/// A tenant's input is not parsed while this many of its calls wait for their first poll. Until that poll, a call
+/// counts against its IP address, so a long backlog would use up the share of all users at that address.
+const UNSTARTED_CALLS_MAX: usize = 512;
 
 pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
 
@@ -74,6 +77,8 @@ struct Task {
     /// Whether the call is in [`Calls::ready`].
     is_ready: bool,
     has_yielded: bool,
+    /// Until the first poll: the tenant in whose queue the call waits.
+    unstarted_tenant: Option<Tenant>,
 }
 
 /// All calls that are being served.
@@ -81,6 +86,8 @@ pub(crate) struct Calls {
     shared: Rc<RefCell<SharedCallState>>,
     tasks: BTreeMap<CallId, Task>,
     ready: FairQueue<CallId>,
+    /// The number of calls that wait for their first poll.
+    unstarted: Shares,
     last_call: CallId,
     /// Bytes buffered by all calls.
     memory: Rc<Cell<usize>>,
@@ -99,6 +106,7 @@ impl Calls {
             shared: Rc::new(RefCell::new(SharedCallState::new(scheme, limits, reached_limits, seed))),
             tasks: BTreeMap::new(),
             ready: FairQueue::default(),
+            unstarted: Shares::default(),
             last_call: CallId::default(),
             memory: Rc::default(),
             leader_required: BTreeSet::new(),
@@ -130,6 +138,11 @@ impl Calls {
     /// Number of calls that count against this caller's fair share.
     pub fn call_count_of(&self, caller: &Caller) -> usize {
         self.shared.borrow().calls.of(caller.borrowed().tenant())
+    }
+
+    /// Whether so many calls of this tenant wait for their first poll that it should start no more for now.
+    pub fn has_backlog(&self, tenant: impl FnOnce() -> Tenant) -> bool {
+        self.unstarted.total() >= UNSTARTED_CALLS_MAX && self.unstarted.of(tenant()) >= UNSTARTED_CALLS_MAX
     }
 
     /// Number of open watches.
@@ -281,6 +294,9 @@ impl Calls {
         self.deliver_completions();
         while let Some(call) = self.ready.pop_front_if(|_| total < budget) {
             let Some(task) = self.tasks.get_mut(&call) else { continue };
+            if let Some(tenant) = task.unstarted_tenant.take() {
+                self.unstarted.subtract(tenant, 1);
+            }
             self.shared.borrow_mut().slice = PollWork { is_resumed: task.has_yielded, ..PollWork::default() };
             let polled = task.future.as_mut().poll(context);
             let PollWork { work, has_yielded, .. } = self.shared.borrow().slice;
@@ -374,7 +390,9 @@ impl Calls {
             inbox: inbox.clone(),
             shared: self.shared.clone(),
         });
-        self.tasks.insert(id, Task { future, inbox, is_ready: true, has_yielded: false });
+        self.tasks
+            .insert(id, Task { future, inbox, is_ready: true, has_yielded: false, unstarted_tenant: Some(tenant) });
+        self.unstarted.add(tenant, 1);
         self.leader_required.extend(options.needs_leader.then_some(id));
         self.ready.push_back(tenant, work::as_bytes(MESSAGE_WORK), id);
         id
@@ -405,6 +423,9 @@ impl Calls {
     /// Drops a call and ends its watches, without reporting a result to its client.
     pub fn cancel(&mut self, call: CallId) {
         let Some(task) = self.tasks.remove(&call) else { return };
+        if let Some(tenant) = task.unstarted_tenant {
+            self.unstarted.subtract(tenant, 1);
+        }
         self.leader_required.remove(&call);
         let watches = std::mem::take(&mut task.inbox.borrow_mut().watches);
         let has_watch_connection = task.inbox.borrow().has_watch_connection;

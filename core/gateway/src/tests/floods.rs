@@ -205,3 +205,18 @@ fn a_call_does_not_wait_behind_the_calls_of_another_connection_from_its_address(
     }
     assert!(world.requests.iter().any(|(_, request)| matches!(request.body, Body::Write { .. })));
 }
+
+#[test]
+fn input_is_not_parsed_faster_than_its_calls_begin_to_run() {
+    let world = &mut World::new();
+    world.gateway.connect(FLOOD);
+    world.gateway.receive(FLOOD, &[PREFACE, &for_streams(8000, member_list)].concat());
+    while started_calls(world) < 8000 {
+        world.gateway.run_iteration(world.now, world.member());
+        world.gateway.take_output(FLOOD);
+        world.serve_requests();
+        // Each call sends a request at its first poll. One slice of the input holds 585 calls.
+        let backlog = started_calls(world).saturating_sub(world.requests.len() as u64);
+        assert!(backlog <= 512 + 600, "{backlog} calls have not run");
+    }
+}
