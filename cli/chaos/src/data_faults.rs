@@ -12,11 +12,11 @@ use crate::{
 };
 use iosdb::{exit::Exit, find_problems};
 use iosdb_client::driver::query_report;
-use iosdb_core::Nanos;
-use iosdb_server::{
-    Directory,
-    conditions::{QUARANTINED, REFUSED},
+use iosdb_core::{
+    Nanos,
+    diagnosis::conditions::{QUARANTINED, REFUSED},
 };
+use iosdb_server::Directory;
 use rand::{RngExt, seq::SliceRandom};
 use rustix::process::Signal;
 use std::{

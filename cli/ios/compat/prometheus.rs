@@ -120,7 +120,7 @@ fn metrics_of_a_member() -> String {
 #[test]
 fn each_alert_fires_only_while_its_condition_holds() {
     let page = metrics_of_a_member();
-    for condition in iosdb_server::conditions::ALL {
+    for condition in iosdb_core::diagnosis::conditions::ALL {
         let metric = format!("ios_condition{{name=\"{}\"}} ", condition.name);
         let sample = page.lines().find(|line| line.starts_with(&metric)).expect(&metric);
         for value in [0, 1] {

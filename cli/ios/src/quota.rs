@@ -11,8 +11,8 @@ use crate::{
 };
 use iosdb_client::driver::query_report;
 use iosdb_config::ClusterFile;
-use iosdb_core::{LeaseId, backup::RestoredLeases, message::Utilization};
-use iosdb_server::{Directory, anonymous_bytes, conditions::WARN_PERCENT, memory_limit};
+use iosdb_core::{LeaseId, backup::RestoredLeases, diagnosis::conditions::WARN_PERCENT, message::Utilization};
+use iosdb_server::{Directory, anonymous_bytes, memory_limit};
 use iosdb_store::Store;
 use std::{
     path::Path,

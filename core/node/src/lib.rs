@@ -35,6 +35,7 @@ mod caller;
 pub mod client;
 mod configuration;
 pub mod connections;
+pub mod diagnosis;
 mod flow_control;
 mod history;
 mod ids;

@@ -2,30 +2,35 @@
 
 use crate::{
     Cluster,
-    diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, diagnose, format_duration, hint::Hint, merge_cluster_wide},
-    health::{ClusterHealth, TestCommitError, no_leader_error},
-    lost_quorum::{lost_quorum, takeover},
-    members::{PolledMember, from_overview, leader, query_skipped_endpoints, statuses},
-    survival::ClusterSurvival,
+    diagnosis::{Diagnostic, LastResort, format_duration, merge_cluster_wide},
+    health::{ClusterHealth, TestCommitError},
+    members::{PolledMember, from_overview, leader, observations, query_skipped_endpoints, statuses},
 };
-use iosdb_config::ConfigError;
-use iosdb_core::{Nanos, message::Quarantine};
-use iosdb_server::{
-    conditions::{COMMITS_STALLED, LEARNER, NO_LEADER, QUARANTINED},
-    overview::Overview,
+use iosdb_config::{ClusterFile, ConfigError};
+use iosdb_core::{
+    Nanos,
+    diagnosis::{
+        BlindSpot, ClusterSurvival, MEMBER_DOWN, Observations, describe_missing_leader, diagnose_cluster,
+        diagnose_status,
+    },
 };
+use iosdb_server::overview::{DoctorReport, Overview};
 use serde_json::{Value, json};
-
-const RECOVER_FIRST_HINT: &str = "recover the cluster first. This member can join once the cluster has a leader";
 
 /// Polls the members, makes a test commit, and returns the results with their diagnostics.
 pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Diagnostic>), ConfigError> {
     let mut health = ClusterHealth::check(cluster)?;
     let silent_endpoints = query_skipped_endpoints(cluster, &mut health.members);
-    let quorum_loss = if health.test_commit_latency.is_err() { lost_quorum(cluster, &health.members) } else { None };
-    let mut diagnostics = all_diagnostics(&health.members, &health.test_commit_latency, quorum_loss);
+    let commit_error = health.test_commit_latency.as_ref().err().map(ToString::to_string);
+    let mut diagnostics =
+        all_diagnostics(&observations_with_config(cluster, &health.members), &health.members, commit_error);
     diagnostics.extend(unchecked_endpoints(&silent_endpoints));
     Ok((health, diagnostics))
+}
+
+fn observations_with_config<'a>(cluster: &Cluster, members: &'a [PolledMember]) -> Observations<'a> {
+    let file = cluster.config.as_deref().and_then(|path| ClusterFile::load(path).ok());
+    Observations { configured: file.map(|file| file.configuration), ..observations(members) }
 }
 
 /// A warning about given endpoints that do not respond, and that belong to no member in the report.
@@ -42,84 +47,38 @@ fn unchecked_endpoints(unchecked: &[String]) -> Option<Diagnostic> {
 
 /// The diagnostics of `ios status`: those of the members, preceded by that of a permanently lost quorum.
 pub fn status_diagnostics(cluster: &Cluster, members: &[PolledMember]) -> Vec<Diagnostic> {
-    with_quorum_loss(diagnose(members), lost_quorum(cluster, members))
+    diagnose_status(&observations_with_config(cluster, members))
+        .into_iter()
+        .map(|problem| Diagnostic::of(problem, members))
+        .collect()
 }
 
-/// Replacing a member needs a quorum. So if the quorum is lost, the recovery of the cluster is the only last resort.
-fn with_quorum_loss(diagnostics: Vec<Diagnostic>, quorum_loss: Option<Diagnostic>) -> Vec<Diagnostic> {
-    let Some(quorum_loss) = quorum_loss else { return diagnostics };
-    let member_diagnostics = diagnostics.into_iter().map(|diagnostic| match diagnostic.name {
-        name if name == QUARANTINED.name => {
-            Diagnostic::new(name, diagnostic.member, diagnostic.description, RECOVER_FIRST_HINT.into())
-        }
-        _ => diagnostic.without_last_resorts(),
-    });
-    [quorum_loss].into_iter().chain(member_diagnostics).collect()
-}
-
-/// The diagnostics that a member shows in its web console. Unlike `ios doctor`, this function makes no test commit,
-/// because viewing a web page must not write to the cluster.
-pub fn console_diagnostics(overview: &Overview) -> Vec<Value> {
+/// What a member shows in its web console. Unlike `ios doctor`, this function makes no test commit, because viewing a
+/// web page must not write to the cluster.
+pub fn console_diagnostics(overview: &Overview) -> DoctorReport {
     let members = from_overview(overview);
-    let has_leader =
-        statuses(&members).any(|status| status.leader.is_some_and(|leader_id| status.reachable.contains(&leader_id)));
-    let commit_latency = if has_leader { Ok(Nanos::ZERO) } else { Err(no_leader_error(&members)) };
-    all_diagnostics(&members, &commit_latency, None).iter().map(|diagnostic| to_json(diagnostic, &members)).collect()
+    let observations = Observations { observer: Some(overview.own.status.node), ..observations(&members) };
+    let commit_error = (!observations.has_leader()).then(|| describe_missing_leader(&observations));
+    let diagnostics = all_diagnostics(&observations, &members, commit_error);
+    // A member that only the others can reach is not in the observations, and must not count as a failure.
+    let is_complete = overview.members.keys().all(|node| members.iter().any(|member| member.node == Some(*node)));
+    let survival = ClusterSurvival::of(&observations).filter(|_| is_complete);
+    let mut notes = Vec::new();
+    if let Some(survival) = survival.filter(|survival| !survival.down.is_empty() && survival.commits()) {
+        notes.extend(survival.leader.map(|leader| format!("{leader} leads, and writes are still committed")));
+        notes.extend(survival.notes());
+    }
+    DoctorReport { diagnostics: diagnostics.iter().map(|diagnostic| to_json(diagnostic, &members)).collect(), notes }
 }
 
-/// All diagnostics in order: a failed test commit, other current problems, then warnings. `quorum_loss` is the
-/// diagnostic for a permanently lost quorum, if there is one.
 fn all_diagnostics(
+    observations: &Observations<'_>,
     members: &[PolledMember],
-    commit_latency: &Result<Nanos, TestCommitError>,
-    quorum_loss: Option<Diagnostic>,
+    commit_error: Option<String>,
 ) -> Vec<Diagnostic> {
-    let is_taken_over = leader(members).is_none()
-        && members.iter().any(|member| matches!(member.quarantine(), Some(Quarantine::TakenOver(_))));
-    // If the quorum is lost for good, it does not help to start members or to replace disks.
-    let is_redundant = |diagnostic: &Diagnostic| {
-        is_taken_over && diagnostic.name == MEMBER_DOWN
-            || quorum_loss.is_some() && [MEMBER_DOWN, NO_LEADER.name, LEARNER.name].contains(&diagnostic.name)
-    };
-    let mut member_diagnostics =
-        merge_cluster_wide(diagnose(members).into_iter().filter(|diagnostic| !is_redundant(diagnostic)));
-    for diagnostic in
-        member_diagnostics.iter_mut().filter(|diagnostic| quorum_loss.is_some() && diagnostic.name == QUARANTINED.name)
-    {
-        let hint = RECOVER_FIRST_HINT.into();
-        *diagnostic = Diagnostic::new(diagnostic.name, diagnostic.member, diagnostic.description.clone(), hint);
-    }
-    let commit_error = commit_latency.as_ref().err().filter(|_| !is_taken_over);
-    let no_commit = quorum_loss.or_else(|| commit_error.map(|error| no_commit_diagnostic(members, error)));
-    let fragility =
-        ClusterSurvival::of(members).filter(|_| commit_latency.is_ok()).and_then(|situation| situation.diagnostic());
-    let mut diagnostics: Vec<Diagnostic> = no_commit.into_iter().chain(member_diagnostics).chain(fragility).collect();
-    diagnostics.sort_by_key(|diagnostic| !diagnostic.is_current);
-    diagnostics
-}
-
-fn no_commit_diagnostic(members: &[PolledMember], error: &TestCommitError) -> Diagnostic {
-    let name = match leader(members) {
-        Some(_) => COMMITS_STALLED.name,
-        None if statuses(members).next().is_none() => MEMBER_DOWN,
-        None => NO_LEADER.name,
-    };
-    let may_be_stopped = |member: &PolledMember| {
-        member.response.is_err()
-            && !member.waits_without_data()
-            && !member.has_wrong_port()
-            && member.access_error().is_none()
-    };
-    if !members.iter().any(may_be_stopped) {
-        let hint = "fix the problems listed below. If none are listed, read the logs of the members";
-        return Diagnostic::new(name, None, error.to_string(), hint.into());
-    }
-    let mut hint = Hint::from("start the stopped members listed below, until a quorum is running");
-    if leader(members).is_none() {
-        let recovery = takeover(members).unwrap_or_else(|| "follow `ios recover --help`".into());
-        hint = hint.with_last_resort(recovery.prefixed_with("only if too many members are permanently lost,"));
-    }
-    Diagnostic::new(name, None, error.to_string(), hint)
+    merge_cluster_wide(
+        diagnose_cluster(observations, commit_error).into_iter().map(|problem| Diagnostic::of(problem, members)),
+    )
 }
 
 /// The last line of `ios doctor`: the number of problems, and whether the cluster commits writes.
@@ -133,6 +92,9 @@ pub fn summary(
             format!("{} leads, and a commit took {}", leader.name(), format_duration(*latency))
         }
         _ if statuses(members).next().is_none() => "no member responds".to_owned(),
+        (None, _) if matches!(observations(members).blind_spot(), Some(BlindSpot::Members(_))) => {
+            "no leader can be reached from here".to_owned()
+        }
         _ => "new writes cannot be committed".to_owned(),
     };
     let problem_summary = match diagnostics.len() {
@@ -169,18 +131,26 @@ pub fn last_resorts_to_json(last_resorts: &[LastResort]) -> Value {
 mod tests {
     use super::*;
     use crate::{
-        diagnosis::last_resorts_section,
+        diagnosis::{diagnose, last_resorts_section},
         sample::{member, unresponsive_member},
     };
     use expect_test::expect;
     use iosdb_core::{NodeId, message::ReportedRole};
+
+    fn diagnostics_after(members: &[PolledMember], commit_latency: &Result<Nanos, TestCommitError>) -> Vec<Diagnostic> {
+        all_diagnostics(&observations(members), members, commit_latency.as_ref().err().map(ToString::to_string))
+    }
+
+    fn no_leader_error(members: &[PolledMember]) -> TestCommitError {
+        TestCommitError::NoLeader(describe_missing_leader(&observations(members)))
+    }
 
     #[test]
     fn current_problems_come_first() {
         let members = [member(0, |report| report.host.is_durable = false), unresponsive_member(1)];
         let commit_latency =
             Err(TestCommitError::Leader { leader: "n0".to_owned(), error: iosdb_engine_client::MemberError::TimedOut });
-        let diagnostics = all_diagnostics(&members, &commit_latency, None);
+        let diagnostics = diagnostics_after(&members, &commit_latency);
         let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members) + "\n").collect();
         text.push_str(&(summary(&diagnostics, &members, &commit_latency) + "\n"));
         expect![[r#"
@@ -208,22 +178,22 @@ mod tests {
         for member in &mut members {
             member.start.as_mut().unwrap().is_local = false;
         }
-        let diagnostics = all_diagnostics(&members, &Err(no_leader_error(&members)), None);
+        let diagnostics = diagnostics_after(&members, &Err(no_leader_error(&members)));
         let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members) + "\n").collect();
         text += &last_resorts_section(&diagnostics, &members).unwrap();
         expect![[r#"
-            error    cluster: new writes cannot be committed: there is no leader, and 1 of 2 members respond
-                     start the stopped members listed below, until a quorum is running
+            error    cluster: this machine cannot reach n1, which may still be serving. No leader is known here, and 1 of 2 members respond
+                     first check the network to n1, which cannot be reached from here and may still be serving
+                     then start the stopped members listed below, until a quorum is running
             error    n0 at 127.0.0.1:8080: it has no leader, and no connection to n1
-                     start the stopped members, because electing a leader needs a quorum
-                     if they are already running, check the network between the members
+                     first check the network to n1, which cannot be reached from here and may still be serving
+                     then start the members that turn out to be stopped, because electing a leader needs a quorum
             error    n1 at 127.0.0.1:8081: it does not respond (refused)
-                     start it again on its machine, here:
+                     if it is running, leave it running, and check the network
+                     otherwise start it again on its machine, here:
                        ios serve --id 1 --config /c/ios.toml --data /d/n1
             LAST RESORT, only if the steps above cannot help. This can lose data.
-                     n1 at 127.0.0.1:8081: if its data is lost, let it rejoin with an empty directory on its machine, here:
-                       ios serve --id 1 --config /c/ios.toml --data /d/n1 --join 127.0.0.1:8080 --replace
-                     cluster: only if too many members are permanently lost, let n0 take over, because it has the newest data (writes after revision 8 may be lost) on its machine, here:
+                     cluster: only if too many members are permanently lost, and you have made sure that no client can still use n1, let n0 take over, which has the newest data of the members that respond (writes after revision 8 may be lost) on its machine, here:
                        kill 100
                        ios recover takeover /d/n0 --accept-loss --dead n1
                        ios serve --id 0 --config /c/ios.toml --data /d/n0"#]].assert_eq(&text);
@@ -232,8 +202,8 @@ mod tests {
     #[test]
     fn unreachable_cluster_reports_only_member_down() {
         let members = [unresponsive_member(0)];
-        let commit_latency = Err(TestCommitError::NoResponse);
-        let diagnostics = all_diagnostics(&members, &commit_latency, None);
+        let commit_latency = Err(no_leader_error(&members));
+        let diagnostics = diagnostics_after(&members, &commit_latency);
         assert!(diagnostics.iter().all(|diagnostic| diagnostic.name == MEMBER_DOWN), "{diagnostics:?}");
         assert_eq!(
             summary(&diagnostics, &members, &commit_latency),
@@ -245,7 +215,7 @@ mod tests {
     fn a_healthy_cluster_is_summarized_in_one_sentence() {
         let members = [member(0, |_| ()), member(1, |_| ())];
         let commit_latency = Ok(Nanos::millis(1));
-        let text = summary(&all_diagnostics(&members, &commit_latency, None), &members, &commit_latency);
+        let text = summary(&diagnostics_after(&members, &commit_latency), &members, &commit_latency);
         assert_eq!(text, "no problems found; 2 members checked; n0 leads, and a commit took 1.0ms");
     }
 
@@ -265,10 +235,10 @@ mod tests {
         });
         let mut members = [survivor, unresponsive_member(1)];
         members[1].start.as_mut().unwrap().is_blank = true;
-        let last_resorts =
-            |quorum_loss| last_resorts_section(&with_quorum_loss(diagnose(&members), quorum_loss), &members).unwrap();
-        assert!(last_resorts(None).contains("--replace"));
-        let text = last_resorts(Some(no_commit_diagnostic(&members, &no_leader_error(&members))));
+        members[0].response.as_mut().unwrap().spec =
+            Some(iosdb_core::ConfigurationSpec { members: vec![NodeId(0), NodeId(1)], ..Default::default() });
+        assert!(last_resorts_section(&diagnose(&members), &members).unwrap().contains("--replace"));
+        let text = last_resorts_section(&status_diagnostics(&crate::sample::cluster(), &members), &members).unwrap();
         assert!(text.contains("recover takeover") && !text.contains("--replace"), "{text}");
     }
 
@@ -276,7 +246,7 @@ mod tests {
     fn replacing_a_member_with_etcdctl_is_said_to_need_a_quorum() {
         let mut members = [member(1, |report| report.status.reachable = vec![NodeId(1)]), unresponsive_member(0)];
         let start = members[1].start.as_mut().unwrap();
-        start.is_local = false;
+        start.is_blank = true;
         start.startup_options.config = iosdb_core::message::StartupOptions::ETCD_FLAGS.to_owned();
         let text = last_resorts_section(&diagnose(&members), &members).unwrap();
         assert!(text.contains("member remove") && text.contains("steps for a takeover"), "{text}");

@@ -3,11 +3,12 @@
 use crate::{
     Cluster,
     diagnosis::{diagnose, format_duration},
-    members::{PolledMember, is_reader, leader, query_all, statuses},
+    members::{PolledMember, leader, observations, query_all, statuses},
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{
-    Nanos, NodeId,
+    Nanos,
+    diagnosis::describe_missing_leader,
     message::{Body, ClientRequest, ClientResponse, Rejection},
 };
 use iosdb_engine_client::{
@@ -100,14 +101,9 @@ fn have_permanent_errors(members: &[PolledMember]) -> bool {
 /// Why the test commit has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TestCommitError {
-    #[error("no member responds to this machine, so the state of the cluster is unknown")]
-    NoResponse,
-    /// `responding` and `member_count` do not include readers. `readers` is the number of readers that respond.
-    #[error(
-        "new writes cannot be committed: there is no leader, and {responding} of {member_count} members respond{}",
-        if *readers > 0 { ", not counting readers" } else { "" }
-    )]
-    NoLeader { responding: usize, member_count: usize, readers: usize },
+    /// No member that responds is a leader. The text says whether the others may have one.
+    #[error("{0}")]
+    NoLeader(String),
     #[error(
         "new writes cannot be committed: {leader}, the leader, {}: {error}",
         if matches!(error, MemberError::Refused(_)) { "rejects the request" } else { "does not respond" }
@@ -210,7 +206,7 @@ fn pause(time: Duration) {
 fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> Result<Nanos, TestCommitError> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
     let Some((leader, cluster_id)) = found else {
-        return Err(no_leader_error(members));
+        return Err(TestCommitError::NoLeader(describe_missing_leader(&observations(members))));
     };
     let failed = |error| TestCommitError::Leader { leader: leader.name(), error };
     let register = |address| {
@@ -238,16 +234,6 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> R
         }
         Ok(other) => Err(failed(MemberError::from_response(other))),
         Err(error) => Err(failed(error.into())),
-    }
-}
-
-pub(crate) fn no_leader_error(members: &[PolledMember]) -> TestCommitError {
-    let votes = |node: &&NodeId| !is_reader(members, **node);
-    let responding = statuses(members).map(|status| &status.node).filter(votes).count();
-    let readers = statuses(members).count() - responding;
-    match statuses(members).map(|status| status.members.iter().filter(votes).count()).max() {
-        None => TestCommitError::NoResponse,
-        Some(member_count) => TestCommitError::NoLeader { responding, member_count, readers },
     }
 }
 

@@ -12,7 +12,6 @@ pub mod doctor;
 pub mod durable;
 pub mod edits;
 pub mod health;
-mod lost_quorum;
 pub mod members;
 pub mod new_disk;
 pub mod package;

@@ -12,6 +12,7 @@ use iosdb_config::{
 };
 use iosdb_core::{
     ClusterId, Epoch, Nanos, NodeId, NodeSet, Placement, Time, UnixTime,
+    diagnosis::{self, DirectoryState, Observation, Observations, Silence, SilenceCause},
     journal::UnsealedDisk,
     message::{
         Admin, Body, ClientRequest, ClientResponse, Quarantine, Rejection, Report, ReportedRole, StartupOptions,
@@ -128,7 +129,8 @@ impl StartInfo {
 
     /// Whether the disk of this stopped member is sealed, and can be read from here.
     pub fn is_sealed(&self) -> bool {
-        let open = || Directory::open_to_read(Path::new(&self.startup_options.data));
+        // A member that has started since it was polled holds the lock, so waiting for the lock is pointless.
+        let open = || Directory::try_open_to_read(Path::new(&self.startup_options.data));
         self.is_local && open().is_ok_and(|mut disk| UnsealedDisk::new(&mut disk).is_sealed())
     }
 
@@ -213,8 +215,10 @@ pub fn query_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     members.retain(|member| member.response.is_ok() || member.node.is_none_or(|node| !responders.contains(&node)));
     // After a membership change, the configuration file might still list the addresses of removed members. So addresses
     // that belong to no known member are dropped.
-    if leader(&members).and_then(PolledMember::status).is_some_and(|status| status.view.epoch() > Epoch::ZERO) {
-        members.retain(|member| member.node.is_some());
+    // The same goes for a removed member that is still listed in the report of a member that lags behind.
+    let changed = leader(&members).and_then(PolledMember::status).filter(|status| status.view.epoch() > Epoch::ZERO);
+    if let Some(current) = changed.map(|status| status.members.clone()) {
+        members.retain(|member| member.response.is_ok() || member.node.is_some_and(|node| current.contains(&node)));
     }
     if responders.is_empty()
         && let Some(file) = cluster.config.as_deref().and_then(|path| ClusterFile::load(path).ok())
@@ -441,6 +445,45 @@ impl PolledMember {
         self.relayed_by.as_ref().unwrap_or(&self.endpoint)
     }
 
+    fn observation(&self) -> Observation<'_> {
+        Observation {
+            endpoint: &self.endpoint,
+            node: self.node,
+            response: self.response.as_ref().map_err(|error| Silence {
+                cause: self.silence_cause(),
+                error: error.to_string(),
+                directory: self.start.as_ref().filter(|start| start.is_local).map(|start| self.directory_state(start)),
+            }),
+            startup_options: self.start.as_ref().map(|start| &start.startup_options),
+            latency: self.latency,
+            clock_offset_ns: self.clock_offset_ns,
+        }
+    }
+
+    fn silence_cause(&self) -> SilenceCause {
+        let is_local = self.start.as_ref().map_or_else(|| names::is_loopback(&self.endpoint), |start| start.is_local);
+        match self.error() {
+            Some(error) if access_hint(error).is_some() => SilenceCause::AccessDenied,
+            Some(MemberError::WrongPort(_)) => SilenceCause::WrongPort,
+            Some(MemberError::Refused(Rejection::NoData)) => SilenceCause::WaitsWithoutData,
+            Some(MemberError::Refused(Rejection::NotReady)) => SilenceCause::Starting,
+            _ if self.is_connected => SilenceCause::Unresponsive,
+            None | Some(MemberError::TimedOut) => SilenceCause::Unreachable,
+            Some(_) if is_local => SilenceCause::Stopped,
+            Some(_) => SilenceCause::Unreachable,
+        }
+    }
+
+    fn directory_state(&self, start: &StartInfo) -> DirectoryState {
+        if start.is_blank {
+            DirectoryState::Blank
+        } else if !self.is_connected && start.is_sealed() {
+            DirectoryState::Sealed
+        } else {
+            DirectoryState::Present
+        }
+    }
+
     fn identity(&self) -> Option<(Option<ClusterId>, NodeId)> {
         self.status().map(|status| (status.cluster, status.node))
     }
@@ -491,6 +534,20 @@ fn without_errno(error: &MemberError) -> String {
     text.split_once(" (os error ").map_or_else(|| text.clone(), |(message, _)| message.to_lowercase())
 }
 
+/// What `members` show, as the input of a diagnosis.
+pub fn observations(members: &[PolledMember]) -> Observations<'_> {
+    Observations { members: members.iter().map(PolledMember::observation).collect(), ..Observations::default() }
+}
+
+fn reports(members: &[PolledMember]) -> impl Iterator<Item = &Report> + Clone {
+    members.iter().filter_map(|member| member.response.as_ref().ok())
+}
+
+/// The member that has sent `report`.
+fn sender<'a>(members: &'a [PolledMember], report: &Report) -> Option<&'a PolledMember> {
+    members.iter().find(|member| member.response.as_ref().is_ok_and(|own| std::ptr::eq(own, report)))
+}
+
 /// The statuses of all members that responded.
 pub fn statuses(members: &[PolledMember]) -> impl Iterator<Item = &Status> {
     members.iter().filter_map(PolledMember::status)
@@ -511,29 +568,18 @@ pub fn uses_etcd_flags(member: &PolledMember, members: &[PolledMember]) -> bool 
 
 /// The leader of `cluster`. If several members claim to lead, the one with the highest view.
 pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&PolledMember> {
-    let is_leader = |status: &&Status| status.role == ReportedRole::Leader && status.cluster == Some(cluster);
-    let view = |member: &&PolledMember| member.status().filter(is_leader).map(|status| status.view);
-    members.iter().filter(|member| view(member).is_some()).max_by_key(view)
+    sender(members, diagnosis::leader_of(reports(members), cluster)?)
 }
 
 /// The leader. If the members belong to different clusters, this is the leader of the cluster with the most members.
-/// In a tie, the cluster that appears first in `members` wins.
 pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
-    let clusters: Vec<ClusterId> = statuses(members)
-        .filter(|status| status.role != ReportedRole::Quarantined)
-        .filter_map(|status| status.cluster)
-        .collect();
-    let member_count = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();
-    leader_of(members, *clusters.iter().rev().max_by_key(member_count)?)
+    sender(members, diagnosis::leader(reports(members))?)
 }
 
 /// The role and the zone of a member, even of one that does not respond, according to the leader or else the newest
 /// report.
 pub fn placement(members: &[PolledMember], node: NodeId) -> Option<Placement> {
-    let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
-    let newest = reports.max_by_key(|report| (report.status.view.epoch(), report.status.commit_index));
-    let leader_report = leader(members).and_then(|leader| leader.response.as_ref().ok());
-    leader_report.or(newest)?.placement(node)
+    diagnosis::newest_report(reports(members))?.placement(node)
 }
 
 pub fn is_reader(members: &[PolledMember], node: NodeId) -> bool {

@@ -1,7 +1,9 @@
 //! The checks of a member's readiness and health, as in `/readyz` and `/health`.
 
-use crate::conditions::{self, Condition};
-use iosdb_core::message::{AlarmKind, Report, ReportedRole, Status};
+use iosdb_core::{
+    diagnosis::conditions::{self, Condition},
+    message::{AlarmKind, Report, ReportedRole, Status},
+};
 
 /// The result of one check of readiness or health.
 pub struct Check {

@@ -9,6 +9,7 @@ use crate::{
 };
 use iosdb_core::{
     NodeEvent, NodeId, Output, Time, View,
+    diagnosis::conditions::VERSION_FOR_TESTS,
     message::{Host, ListenerReport, PeerMessage, Storage, Utilization},
 };
 use iosdb_net::{
@@ -163,7 +164,7 @@ impl HostInfo {
         let Usage { disk, memory, .. } = self.usage_sampler.latest();
         let recent = self.elections.times.iter().filter(|time| now.since(**time) < Host::ELECTIONS_PERIOD);
         Host {
-            version: crate::VERSION.to_owned() + if self.is_for_tests { crate::VERSION_FOR_TESTS } else { "" },
+            version: crate::VERSION.to_owned() + if self.is_for_tests { VERSION_FOR_TESTS } else { "" },
             uptime: now.since(self.started_at),
             unix_ns: unix_ns(),
             recent_elections: recent.count() as u64,

@@ -23,7 +23,7 @@
 mod audit_log;
 mod certificates;
 mod clients;
-pub mod conditions;
+mod condition_monitor;
 mod directory;
 mod disk;
 mod event_loop;
@@ -75,5 +75,3 @@ pub use usage::{PayloadDescriber, Summary};
 
 /// The version of this build.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The suffix of the version that a member reports if it may inject faults into calls.
-const VERSION_FOR_TESTS: &str = "+faults";

@@ -16,8 +16,17 @@ const INTERVAL: Nanos = Nanos::secs(2);
 /// The timeline covers five minutes.
 const TIMELINE_POINTS: usize = 150;
 
-/// Returns diagnostics as `ios doctor --json` prints them. The function runs on an event loop and must not block.
-pub type DoctorFn = fn(&Overview) -> Vec<serde_json::Value>;
+/// Diagnoses the cluster. The function runs on an event loop and must not block.
+pub type DoctorFn = fn(&Overview) -> DoctorReport;
+
+/// What `ios doctor` would say about an [`Overview`].
+#[derive(Default)]
+pub struct DoctorReport {
+    /// The diagnostics, as `ios doctor --json` prints them.
+    pub diagnostics: Vec<serde_json::Value>,
+    /// Sentences that say whether writes work, and which further failures would stop them.
+    pub notes: Vec<String>,
+}
 
 /// The result of one cluster-wide query.
 #[derive(Debug)]

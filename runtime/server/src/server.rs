@@ -22,7 +22,7 @@ use crate::{
     open_files,
     opening::{self, StartupServer},
     output_stats::OutputStats,
-    overview::{DoctorFn, OverviewCollector},
+    overview::{DoctorFn, DoctorReport, OverviewCollector},
     revisions::clock_warning,
     slow::SlowLog,
     source::EventSource,
@@ -222,7 +222,7 @@ impl Server {
     /// can be bound. Meanwhile, and while the node reads its state, health checks report that the member is opening.
     /// Errors after the start are reported only by [`Server::join`].
     pub fn start<S: Service + Send + 'static>(config: ServerConfig, service: S) -> Result<Self, ServerError> {
-        Self::start_with_doctor(config, service, |_| Vec::new())
+        Self::start_with_doctor(config, service, |_| DoctorReport::default())
     }
 
     /// Like [`Server::start`], but the console's overview also shows the diagnostics of `doctor`.

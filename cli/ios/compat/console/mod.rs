@@ -97,6 +97,7 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     cluster.kill(leader);
     browser.expect(".members tr:has(.bad)", &format!("n{leader}"));
     browser.expect(".members .badge", "leader");
+    browser.expect(".findings", "writes are still committed. The cluster survives no further failure.");
     let doctor = cluster.command(&["doctor", "--json"]).output().unwrap();
     let diagnostics: Vec<Value> = serde_json::from_slice(&doctor.stdout).unwrap();
     let diagnostic = diagnostics.iter().find(|diagnostic| diagnostic["node"] == leader).unwrap();
@@ -110,7 +111,8 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     browser.tab = follower_tab;
     cluster.signal(third, Signal::STOP);
     browser.expect(".banner", "cannot find a leader");
-    browser.expect(".findings", "there is no leader, and 1 of 3 members respond");
+    browser.expect(".findings", "which may still be serving");
+    browser.expect(".findings .notice:first-child p", "First check the network");
     browser.expect(".figure", "No quorum");
     browser.wait("!document.querySelector('.findings').innerText.includes('--accept-loss')");
     browser.click(".findings > :last-child summary", "Last resort");

@@ -9,9 +9,10 @@ use iosdb_admin::{
     diagnosis::last_resorts_section,
     doctor::{check, summary, to_json},
     health::ClusterHealth,
-    survival::ClusterSurvival,
+    members::observations,
 };
 use iosdb_config::shell_commands::with_runnable_commands;
+use iosdb_core::diagnosis::ClusterSurvival;
 use serde_json::Value;
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
@@ -25,7 +26,8 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
         Format::Simple => diagnostics.iter().map(|diagnostic| diagnostic.to_line(&members)).try_for_each(print_line)?,
         Format::Table | Format::Wide => {
             diagnostics.iter().map(|diagnostic| diagnostic.to_paragraph(&members)).try_for_each(print_line)?;
-            let remarks = ClusterSurvival::of(&members).map(|survival| survival.notes()).unwrap_or_default();
+            let remarks =
+                ClusterSurvival::of(&observations(&members)).map(|survival| survival.notes()).unwrap_or_default();
             for remark in remarks {
                 print_line(with_runnable_commands(&format!("note     {remark}; see `ios quorum`")))?;
             }

@@ -93,7 +93,7 @@ fn doctor_finds_misconfigured_members() {
     assert!(has_diagnostic(0, "it may open 1000 files, but "), "{entries:?}");
     assert!(has_diagnostic(0, "a power loss destroys writes"), "{entries:?}");
     assert!(
-        has_diagnostic(2, "configurations of other members: client = \"localhost:7200\" for member 0"),
+        has_diagnostic(2, "configurations of other members: the client address localhost:7200 for n0"),
         "{entries:?}"
     );
     assert_eq!(entries.len(), 3, "{entries:?}");

@@ -2,7 +2,8 @@
 //! without changing them, and waits until the cluster is healthy. These members are started from a shell.
 //! `deploy/debian/findings` tests all diagnostics with members that the Debian package has installed.
 
-use crate::fixture::{eventually, hints::OperatedCluster};
+use crate::fixture::{Cluster, eventually, exit_code_and_output, hints::OperatedCluster};
+use iosdb_core::message::ReportedRole;
 use rustix::process::Signal;
 use std::fs;
 
@@ -35,4 +36,30 @@ fn doctor_hint_heals_a_hung_member() {
     let diagnostic = operator.await_diagnostic(id, "it hangs or is overloaded");
     operator.follow(&diagnostic);
     operator.wait_until_healthy("the member is back");
+}
+
+#[test]
+fn the_doctor_corrects_the_files_that_have_missed_a_move() {
+    // Like a restored cluster, a new one takes its addresses from the files. The members share one file here, and each
+    // reads it when it starts.
+    let mut cluster = Cluster::prepare(3, "");
+    (0..2).for_each(|id| cluster.start_member(id));
+    (0..2).for_each(|id| cluster.await_role(id, ReportedRole::Bootstrapping));
+    let old = [cluster.peer_address(2), cluster.client_address(2)];
+    let [peer, client] = old.map(|address| format!("{}:{}", address.ip(), address.port() + 1));
+    cluster.edit_config(|text| text.replace(&old[0].to_string(), &peer).replace(&old[1].to_string(), &client));
+    cluster.start_member(2);
+
+    let doctor = |cluster: &Cluster| exit_code_and_output(&mut cluster.command(&["doctor", "--timeout", "1s"])).1;
+    let hint = format!("write peer = \"{peer}\" for member 2, client = \"{client}\" for member 2");
+    eventually("both outdated members get the new addresses", || doctor(&cluster).matches(&hint).count() == 2);
+    assert_eq!(doctor(&cluster).matches("write peer").count(), 2);
+    for id in 0..2 {
+        cluster.kill(id);
+        cluster.start_member(id);
+    }
+    eventually("the cluster runs, and the addresses agree", || {
+        let printed = doctor(&cluster);
+        printed.contains("leads, and a commit took") && !printed.contains("addresses differ")
+    });
 }

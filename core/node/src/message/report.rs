@@ -163,6 +163,8 @@ pub struct Report {
     /// For an embedded member: the newest version of the service that its binary supports, and the version of the
     /// cluster.
     pub service_versions: Option<(u32, u32)>,
+    /// How many bytes of a snapshot have arrived, while the node receives one.
+    pub snapshot_received: Utilization,
     /// Filled in by the driver.
     pub host: Host,
 }
@@ -172,7 +174,7 @@ tagged!(Report {
     8 member_startup_options, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreign_members, 21 addresses, 30 is_left_out,
     40 spec, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 service_versions, 46 is_catching_up,
-    47 removed_members, 48 may_shorten_members,
+    47 removed_members, 48 may_shorten_members, 49 snapshot_received,
 });
 
 impl Report {

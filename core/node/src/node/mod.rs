@@ -652,6 +652,7 @@ impl<S: Service> Node<S> {
             heartbeat: options.heartbeat,
             election_timeout: options.election_timeout,
             service_versions: self.replica.member.binary_version(),
+            snapshot_received: self.replica.catch_up.snapshot_received(),
             host: Host::default(),
         }
     }

@@ -1,16 +1,13 @@
 //! Hints on what to do about a diagnostic of `ios doctor`: a sentence and, if possible, complete shell commands.
 
-use super::{LastResort, statuses};
+use super::LastResort;
 use crate::{
     members::{PolledMember, StartInfo, is_embedded, leader, uses_etcd_flags},
     package,
     serve_command::{ProcessManager, stateful_set_pod},
 };
 use iosdb_config::shell_commands::{move_aside_command, quoted};
-use iosdb_core::{
-    View,
-    message::{Quarantine, ReportedRole},
-};
+use iosdb_core::message::Quarantine;
 
 /// What the operator should do about a problem. `text` and `commands` must be safe. Any step that can lose data belongs
 /// in `last_resorts`.
@@ -118,12 +115,6 @@ pub fn recover(start: &StartInfo, step: &str) -> String {
     format!("{} recover {step} {}", start.program(), quoted(&start.startup_options.data))
 }
 
-/// Whether at least one member responds, and all that respond are still waiting for the first start of the others.
-pub fn is_new_cluster(members: &[PolledMember]) -> bool {
-    statuses(members).next().is_some()
-        && statuses(members).all(|status| status.cluster.is_none() && status.role != ReportedRole::Quarantined)
-}
-
 /// The hint to initialize the empty data directory of a member of a new cluster.
 fn prepare(member: &PolledMember, members: &[PolledMember]) -> Hint {
     let id = id_argument(member);
@@ -141,7 +132,7 @@ fn prepare(member: &PolledMember, members: &[PolledMember]) -> Hint {
     }
 }
 
-/// The only recovery procedure for a disk that is lost while [`is_bootstrap_incomplete`] holds.
+/// The only recovery procedure for a disk that is lost before the cluster's first election.
 pub const REBUILD_PROCEDURE: &str = "if a disk is lost and all remaining members stay in the role `bootstrapping`, \
     keep every data directory, and rebuild the cluster from those directories as described in `ios recover --help`";
 
@@ -149,23 +140,15 @@ pub const REBUILD_PROCEDURE: &str = "if a disk is lost and all remaining members
 pub const NEW_DEV_CLUSTER: &str = "stop `ios dev`, and start a new cluster with an empty directory, because `ios dev` \
     cannot replace the data of a single member";
 
-/// Whether the members have agreed on a cluster id, but no member that responds has completed the bootstrap. Only the
-/// original data directories can complete it, because the cluster id is derived from their ids.
-pub fn is_bootstrap_incomplete(members: &[PolledMember]) -> bool {
-    statuses(members).any(|status| status.role == ReportedRole::Bootstrapping && status.cluster.is_some())
-        && statuses(members).all(|status| status.view == View::ZERO)
-}
-
 fn id_argument(member: &PolledMember) -> String {
     member.node.map_or("ID".to_owned(), |node| node.0.to_string())
 }
 
-/// Adds to `hint` what to do if the member has no data. If all members that respond are still waiting to bootstrap, the
-/// member has probably never run, and needs `ios init`. Otherwise its disk has to be replaced.
-pub fn or_without_data(mut hint: Hint, member: &PolledMember, members: &[PolledMember]) -> Hint {
-    // Neither a member with etcd's flags nor a member of `ios dev` needs `ios init`.
-    if !is_new_cluster(members) || uses_etcd_flags(member, members) || member.manager() == Some(ProcessManager::Dev) {
-        return hint.with_last_resort(replace(member, members));
+/// Adds to `hint` what to do if the member has never run.
+pub fn or_format(mut hint: Hint, member: &PolledMember, members: &[PolledMember]) -> Hint {
+    // `ios dev` formats the directories of all its members, so this one has lost its data.
+    if member.manager() == Some(ProcessManager::Dev) {
+        return hint.with_last_resort(NEW_DEV_CLUSTER);
     }
     let Hint { text, commands, .. } = prepare(member, members);
     if hint.commands.is_empty() {
@@ -178,9 +161,8 @@ pub fn or_without_data(mut hint: Hint, member: &PolledMember, members: &[PolledM
     hint
 }
 
-/// Restarts a member that has lost its data with an empty directory, and lets it join the cluster. If the bootstrap
-/// is incomplete, there is no cluster to join, and only a recovery helps.
-fn replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
+/// Restarts a member that has lost its data with an empty directory, and lets it join the cluster.
+pub fn replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
     let id = id_argument(member);
     if uses_etcd_flags(member, members) {
         let mut text = "if its data is lost, replace the member. Run `etcdctl member remove` and `etcdctl member add` \
@@ -191,9 +173,6 @@ fn replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
                 steps for a takeover";
         }
         return text.into();
-    }
-    if is_bootstrap_incomplete(members) {
-        return REBUILD_PROCEDURE.into();
     }
     let join_options = format!("--join {} --replace", other_member_endpoint(member, members));
     let text = "if its data is lost, let it rejoin with an empty directory";

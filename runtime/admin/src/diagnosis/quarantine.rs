@@ -1,89 +1,107 @@
-//! Recovery procedures for a member that is running, but may not take part in its cluster.
+//! Words the remedies for a member that is running, but may not take part in its cluster.
 
 use super::{
     LastResort, Subject,
-    hint::{Hint, NEW_DEV_CLUSTER, REBUILD_PROCEDURE, recover, stop_and_replace},
+    hint::{Hint, NEW_DEV_CLUSTER, recover, stop_and_replace},
 };
 use crate::{
-    members::{PolledMember, StartInfo, leader},
+    members::{PolledMember, StartInfo},
     serve_command::ProcessManager,
 };
 use iosdb_config::shell_commands::{move_aside_command, quoted};
 use iosdb_core::{
     Addresses, DataDirectoryId, NodeId,
+    diagnosis::Step,
     lifecycle::role_after_takeover,
-    message::{Handshake, LinkRejection, Quarantine, Relation, Report},
+    message::{Handshake, LinkRejection, Quarantine, Report},
 };
 
 const SAVE_WRITES_HINT: &str = "`ios recover --help` explains how to save the writes of the members that you abandon";
 
-pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
-    let member = subject.member;
+/// The member of another cluster that has put this one in quarantine.
+fn other_member<'a>(subject: &Subject<'a>) -> &'a Handshake {
+    match &subject.report.quarantine {
+        Some(Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) => other,
+        _ => unreachable!("the remedy is only for a quarantine that another cluster has caused"),
+    }
+}
+
+/// Whether `other` belongs to the original cluster. Only a cluster that was created by a takeover has ancestors.
+fn is_original(other: &Handshake) -> bool {
+    other.ancestry.ancestors.is_empty()
+}
+
+pub(super) fn keep_directory() -> Hint {
+    format!("keep its data directory: {SAVE_WRITES_HINT}").into()
+}
+
+pub(super) fn find_original_disk(subject: &Subject<'_>) -> Hint {
+    let mut text = "check whether the disk with the member's original data is mounted".to_owned();
+    if other_member(subject).leader.is_none() {
+        text += ". If the older cluster has lost its quorum, recover that cluster first";
+    }
+    if subject.status.cluster.is_none() && subject.has_etcd_flags() {
+        text += ". If you are replacing the older cluster on purpose, restart all new members with the same new \
+            --initial-cluster-token";
+    }
+    text.into()
+}
+
+pub(super) fn redirect_clients(subject: &Subject<'_>) -> Hint {
+    let other = other_member(subject);
     let revision = subject.status.revision;
-    let resume = |text: &str| match &member.start {
-        Some(start) => LastResort::at(member, text, [recover(start, "resume")]),
-        None => format!("{text}: `ios recover resume DIRECTORY`").into(),
+    if is_original(other) {
+        return format!(
+            "send the clients to {other}, because an operator has abandoned this takeover, and the original cluster \
+             has continued. This member has data up to revision {revision}: {SAVE_WRITES_HINT}"
+        )
+        .into();
+    }
+    format!(
+        "send its clients to the new cluster. This member has data up to revision {revision}, which may include writes \
+         that the new cluster lacks: {SAVE_WRITES_HINT}"
+    )
+    .into()
+}
+
+pub(super) fn choose_cluster(subject: &Subject<'_>) -> Hint {
+    format!(
+        "choose the cluster to keep, this one or that of {}. The original cluster has split into two, and only one of \
+         them may serve clients. This member has data up to revision {}: {SAVE_WRITES_HINT}",
+        other_member(subject),
+        subject.status.revision
+    )
+    .into()
+}
+
+pub(super) fn join_other_cluster(subject: &Subject<'_>, step: &Step) -> LastResort {
+    let other = other_member(subject);
+    let purpose = match step {
+        Step::FindOriginalDisk => {
+            format!("to abandon the writes of this member (up to revision {}),", subject.status.revision)
+        }
+        Step::ChooseCluster => "to keep the other cluster,".to_owned(),
+        _ if is_original(other) => "to return to the original cluster,".to_owned(),
+        _ => "to continue with the new cluster,".to_owned(),
     };
-    match subject.report.quarantine.as_ref().expect("the condition holds") {
-        Quarantine::OldCopy => {
-            let text = "this copy of the data directory can never vote again. If the original member is running, stop \
-                this copy. If the original data directory still exists, start the member with that directory";
-            Hint::from(text).with_last_resort(stop_and_replace(member, subject.members))
+    join(subject, other).prefixed_with(&purpose)
+}
+
+pub(super) fn resume(subject: &Subject<'_>, step: &Step) -> LastResort {
+    let text = match step {
+        Step::FindOriginalDisk => &format!(
+            "to abandon the older cluster instead, with its writes up to revision {}, resume this member",
+            other_member(subject).revision
+        ),
+        Step::ChooseCluster => {
+            "to keep this cluster and abandon the writes of the other cluster, stop the other cluster and resume this \
+             member"
         }
-        Quarantine::Forked => Hint::from(format!("keep its data directory: {SAVE_WRITES_HINT}"))
-            .with_last_resort(stop_and_replace(member, subject.members)),
-        Quarantine::ClusterConflict(other) => {
-            let mut text = "check whether the disk with the member's original data is mounted".to_owned();
-            if other.leader.is_none() {
-                text += ". If the older cluster has lost its quorum, first run `ios doctor` against that cluster, and \
-                    follow its steps";
-            }
-            if subject.status.cluster.is_none() && subject.has_etcd_flags() {
-                text += ". If you are replacing the older cluster on purpose, restart all new members with the same \
-                    new --initial-cluster-token";
-            }
-            let abandon_own = format!("to abandon the writes of this member (up to revision {revision}),");
-            let abandon_older = format!(
-                "to abandon the older cluster instead, with its writes up to revision {}, resume this member",
-                other.revision
-            );
-            Hint::from(text)
-                .with_last_resort(join(subject, other).prefixed_with(&abandon_own))
-                .with_last_resort(resume(&abandon_older))
-        }
-        // Only a cluster that was created by a takeover has ancestors, so this is the original cluster.
-        Quarantine::TakenOver(other) if other.ancestry.ancestors.is_empty() => {
-            let text = format!(
-                "an operator has abandoned this takeover, and the original cluster has continued. Send the clients to \
-                 {other}. This member has data up to revision {revision}: {SAVE_WRITES_HINT}"
-            );
-            Hint::from(text).with_last_resort(join(subject, other).prefixed_with("to return to the original cluster,"))
-        }
-        Quarantine::TakenOver(other) if !other.ancestry.descends_from(subject.status.cluster) => {
-            let text = format!(
-                "the original cluster has split into two clusters, and only one of them may serve clients. This \
-                 member has data up to revision {revision}. Run `ios doctor` at {other} too, and choose the \
-                 cluster to keep: {SAVE_WRITES_HINT}"
-            );
-            Hint::from(text)
-                .with_last_resort(join(subject, other).prefixed_with("to keep the other cluster,"))
-                .with_last_resort(resume(
-                    "to keep this cluster and abandon the writes of the other cluster, stop the other cluster and \
-                     resume this member",
-                ))
-        }
-        Quarantine::TakenOver(other) => {
-            let text = format!(
-                "send its clients to the new cluster. This member has data up to revision {revision}, which may \
-                 include writes that the new cluster lacks: {SAVE_WRITES_HINT}"
-            );
-            Hint::from(text)
-                .with_last_resort(join(subject, other).prefixed_with("to continue with the new cluster,"))
-                .with_last_resort(resume(
-                    "only if you want to abandon the new cluster and its writes, stop the new cluster and resume this \
-                     member",
-                ))
-        }
+        _ => "only if you want to abandon the new cluster and its writes, stop the new cluster and resume this member",
+    };
+    match &subject.member.start {
+        Some(start) => LastResort::at(subject.member, text, [recover(start, "resume")]),
+        None => format!("{text}: `ios recover resume DIRECTORY`").into(),
     }
 }
 
@@ -130,15 +148,6 @@ fn expected_member_id(other: &Handshake) -> Option<NodeId> {
     other.expected.as_ref().filter(|(_, disk, _)| *disk != DataDirectoryId(0)).map(|(id, ..)| *id)
 }
 
-/// Whether there is a split brain: another cluster that shares this cluster's history has a leader, and so accepts
-/// writes.
-pub(super) fn is_split(report: &Report) -> bool {
-    report
-        .foreign_members
-        .iter()
-        .any(|(relation, other)| matches!(relation, Relation::Ancestor | Relation::Rival) && other.leader.is_some())
-}
-
 fn join_with_flags(
     member: &PolledMember,
     start: &StartInfo,
@@ -164,82 +173,59 @@ fn join_with_flags(
     LastResort { text, commands: remove.into_iter().chain([add]).collect() }
 }
 
-pub(super) fn forked(subject: &Subject<'_>) -> Hint {
-    if leader(subject.members).is_some() {
-        let first_step = format!(
-            "stop all members that have this problem, because a new member could copy their forked log \
-                ({SAVE_WRITES_HINT})"
-        );
-        return Hint::from(first_step).with_last_resort(stop_and_replace(subject.member, subject.members));
-    }
-    Hint::from(format!(
-        "keep all data directories: a member has run on an old copy of its disk, so the members have \
-        different writes. {SAVE_WRITES_HINT}"
-    ))
-    .with_last_resort(
-        "choose the group of members whose writes you want to keep, and take over on one member of that group",
+pub(super) fn stop_forked_members() -> Hint {
+    format!(
+        "stop all members that have this problem, because a new member could copy their forked log ({SAVE_WRITES_HINT})"
     )
+    .into()
 }
 
-pub(super) fn link_rejected(subject: &Subject<'_>) -> Hint {
-    let has_flags = subject.has_etcd_flags();
-    let (settings, join) =
-        if has_flags { ("--initial-cluster", "--initial-cluster-state=existing") } else { ("configuration", "--join") };
-    match subject.report.rejection.expect("the condition holds").1 {
+pub(super) fn keep_forked_directories() -> Hint {
+    format!(
+        "keep all data directories: a member has run on an old copy of its disk, so the members have different writes. \
+         {SAVE_WRITES_HINT}"
+    )
+    .into()
+}
+
+pub(super) fn resolve_rejection(subject: &Subject<'_>, reason: LinkRejection) -> Hint {
+    match reason {
         LinkRejection::Version => "install the same version of Ios for all members".into(),
         LinkRejection::Outdated(version) => format!("run a binary that has version {version} of the service").into(),
         LinkRejection::Genesis | LinkRejection::NotAMember => {
-            let compare = format!(
+            let settings = if subject.has_etcd_flags() { "--initial-cluster" } else { "configuration" };
+            format!(
                 "all members of a new cluster need the same {settings} and the same backup. Find the member that \
                  differs, and stop it"
-            );
-            Hint::from(compare).with_last_resort(format!(
-                "if the member that differs holds no data that you need, empty its directory and start it again. To \
-                 add it to a running cluster, also pass {join}"
-            ))
+            )
+            .into()
         }
         LinkRejection::Taken(_) | LinkRejection::Clone => {
             "two processes use this member id. Stop the process that should not be running".into()
         }
         LinkRejection::Cluster | LinkRejection::Disk | LinkRejection::Incarnation | LinkRejection::OldCopy => {
-            let hint = Hint::from("start the member with the data directory that it used last");
-            if subject.member.manager() == Some(ProcessManager::Dev) {
-                return hint.with_last_resort(NEW_DEV_CLUSTER);
-            }
-            let replace = match has_flags {
-                true => format!("{join}, after `etcdctl member remove` and `etcdctl member add`"),
-                false => "`--join HOST:PORT --replace`, or with `replace = \"auto\"`".to_owned(),
-            };
-            hint.with_last_resort(format!(
-                "if its data is lost, stop the member, move the subdirectory `member` out of its data directory, \
-                     and start it with {replace}"
-            ))
-            .with_last_resort(REBUILD_PROCEDURE)
+            "start the member with the data directory that it used last".into()
         }
     }
 }
 
-pub(super) fn foreign_member(subject: &Subject<'_>) -> Hint {
-    let is_related = subject
-        .report
-        .foreign_members
-        .iter()
-        .any(|(relation, _)| matches!(relation, Relation::Ancestor | Relation::Rival));
-    let has_other_token = subject.report.foreign_members.iter().any(|(relation, _)| *relation == Relation::OtherToken);
-    let text = match is_related {
-        true => {
-            "keep clients away from that member, and stop it, because its writes never reach this cluster. Its log \
-             explains how to add it to this cluster as a new member"
-        }
-        false if subject.status.cluster.is_none() && !has_other_token => {
-            "the other cluster has a member with another name at this address. If this member should belong to that \
-             cluster, remove the old member there, add this member, and let it join. Otherwise you can ignore this \
-             warning"
-        }
-        false if subject.status.cluster.is_none() => {
-            "all members of a new cluster need the same cluster token. Correct the token, and restart the member"
-        }
-        false => "stop that member, or correct its addresses or its cluster token. It has no effect on this cluster",
+pub(super) fn empty_differing_member(subject: &Subject<'_>) -> LastResort {
+    let join = if subject.has_etcd_flags() { "--initial-cluster-state=existing" } else { "--join" };
+    format!(
+        "if the member that differs holds no data that you need, empty its directory and start it again. To add it to \
+         a running cluster, also pass {join}"
+    )
+    .into()
+}
+
+pub(super) fn replace_rejected_directory(subject: &Subject<'_>) -> LastResort {
+    let options = match subject.has_etcd_flags() {
+        true => "--initial-cluster-state=existing, after `etcdctl member remove` and `etcdctl member add`",
+        false => "`--join HOST:PORT --replace`, or with `replace = \"auto\"`",
     };
-    text.into()
+    format!(
+        "if its data is lost, stop the member, move the subdirectory `member` out of its data directory, and start it \
+         with {options}"
+    )
+    .into()
 }

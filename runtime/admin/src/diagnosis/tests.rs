@@ -2,12 +2,15 @@
 
 use super::*;
 use crate::{
+    dev,
+    members::StartInfo,
     package,
     sample::{member, unresponsive_member},
 };
 use iosdb_core::{
-    ClusterId, DataDirectoryId, Epoch, Index, NodeId, UnixTime, View,
-    message::{Handshake, LastBackup, LinkRejection, Quarantine, StartupOptions, Utilization},
+    ClusterId, DataDirectoryId, Epoch, Index, Nanos, NodeId, UnixTime, View,
+    diagnosis::{LastResort as Procedure, MEMBER_DOWN, Remedy, Step, check_names, conditions, diagnose_cluster},
+    message::{Handshake, LastBackup, LinkRejection, ReportedRole, StartupOptions, Storage, Utilization},
 };
 
 /// Changes the report of the second member, and returns the diagnostics about that member as `(is_current, text)`.
@@ -79,8 +82,7 @@ fn a_member_that_catches_up_does_not_report_an_overdue_backup() {
 
 #[test]
 fn every_condition_is_a_diagnostic_and_every_diagnostic_has_an_alert_with_a_runbook() {
-    let names: Vec<&str> =
-        ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS).map(Check::name).chain([MEMBER_DOWN]).collect();
+    let names: Vec<&str> = check_names().map(|(name, _)| name).chain([MEMBER_DOWN]).collect();
     assert!(conditions::ALL.iter().all(|condition| names.contains(&condition.name)));
     for name in names {
         assert!(include_str!("../../../../deploy/alerts.yml").contains(&format!("runbook.md#{name}\n")), "{name}");
@@ -96,16 +98,19 @@ fn every_diagnostic_with_a_command_has_a_case_on_packaged_hosts() {
     startup_options.start = package::RESTART.into();
     startup_options.config = package::CONFIG.into();
     startup_options.data = package::DATA.into();
-    let report = members[1].response.as_ref().unwrap();
-    let subject = Subject { position: 1, member: &members[1], report, status: &report.status, members: &members };
-    let has_case = |check: &&Check| script.contains(&format!("\ncase_{}() {{", check.name()));
-    for check in ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS).filter(|check| !has_case(check)) {
-        let Hint { text, commands, last_resorts } =
-            if let Local(_, remedy) = check { remedy(&subject) } else { Hint::default() };
-        let commands =
-            [commands, last_resorts.into_iter().flat_map(|last_resort| last_resort.commands).collect()].concat();
-        let is_exempt = list.split_whitespace().any(|name| name == check.name());
-        assert!(is_exempt && commands.is_empty() && !text.contains("`ios "), "{} needs a case", check.name());
+    let has_case = |name: &str| script.contains(&format!("\ncase_{name}() {{"));
+    for (name, is_simple) in check_names().filter(|(name, _)| !has_case(name)) {
+        let subject = Subject::of(&members[1], &members);
+        let Hint { text, commands, .. } = if is_simple { causes::hint(name, &subject) } else { Hint::default() };
+        let is_exempt = list.split_whitespace().any(|exempt| exempt == name);
+        assert!(is_exempt && commands.is_empty() && !text.contains("`ios "), "{name} needs a case");
+    }
+}
+
+#[test]
+fn every_simple_condition_has_a_hint() {
+    for (name, _) in check_names().filter(|(_, is_simple)| *is_simple) {
+        assert!(causes::CAUSES.iter().any(|(known, _)| *known == name), "{name}");
     }
 }
 
@@ -226,43 +231,56 @@ fn commands_for_another_machine_use_the_name_under_which_its_member_was_started(
     }
 }
 
-/// Passes the name and the hint of every diagnostic to `check_hint`, for members that were started in these ways. It
-/// runs every check in `ROOT_CAUSE_CHECKS` and `INDEPENDENT_CHECKS`, so a new check is covered without a change here.
+/// Remedies whose wording depends on the installation, and that the reports of [`unhealthy_reports`] do not provoke.
+fn further_remedies() -> Vec<Remedy> {
+    let moved = Step::MoveOrRevert { recorded: "a:1".into(), configured: "b:1".into() };
+    let steps = [Step::CheckPort, Step::FreePort, Step::StartIfStopped, Step::RestartIfHung, Step::RemountOrRescue];
+    let more_steps = [Step::CheckMemberIds, Step::ListenOnNetwork, Step::CorrectAddresses(Vec::new()), moved];
+    let mut remedies = Vec::from_iter(steps.into_iter().chain(more_steps).map(Remedy::from));
+    remedies.extend([
+        Step::Reserve { leader: NodeId(0) }.into(),
+        Step::AddMember { needs_force: true }.into(),
+        Remedy { may_need_format: true, ..Step::PutDirectoryBack.into() },
+        Step::PutDirectoryBack.or_else(Procedure::Rejoin),
+        Step::Remount.or_else(Procedure::StopAndRejoin),
+        Step::RestoreIdentity { other: 0 }.or_else(Procedure::StopAndRejoin),
+        Step::WaitForVote.or_else(Procedure::ReplaceVoter),
+        Step::StartMembers.or_else(Procedure::TakeOver { survivor: 1 }),
+    ]);
+    remedies
+}
+
+/// Passes the name and the hint of every diagnostic to `check_hint`, for members that were started in these ways.
 fn for_each_hint(starts: Vec<Option<StartInfo>>, mut check_hint: impl FnMut(&str, Hint)) {
+    let mut check_problems = |problems: Vec<Problem>, members: &[PolledMember]| {
+        for problem in problems.iter().filter(|problem| problem.member == Some(1)) {
+            check_hint(problem.name, hint_for(problem, members));
+        }
+    };
+    let problem =
+        |name, remedy| Problem { name, member: Some(1), is_current: true, description: String::new(), remedy };
     for start in starts {
+        let troubled = |report: Report| PolledMember { start: start.clone(), ..member(1, |own| *own = report) };
+        let members = [member(0, |_| ()), troubled(member(1, |_| ()).response.unwrap())];
+        let has_flags = uses_etcd_flags(&members[1], &members);
+        let causes = causes::CAUSES.iter().map(|(name, _)| problem(name, Step::RemoveCause.into()));
+        let further = further_remedies().into_iter().filter(|remedy| !(has_flags && remedy.may_need_format));
+        check_problems(causes.chain(further.map(|remedy| problem("further", remedy))).collect(), &members);
         for set_state in CLUSTER_STATES {
-            let mut other = member(0, |report| set_state(&mut report.status));
-            let member_startup_options = &mut other.response.as_mut().unwrap().member_startup_options;
-            member_startup_options.extend(start.iter().map(|start| (NodeId(1), start.startup_options.clone())));
             for mut report in unhealthy_reports() {
                 set_state(&mut report.status);
-                let troubled =
-                    PolledMember { start: start.clone(), ..member(1, |own_report| *own_report = report.clone()) };
-                let members =
-                    [member(0, |own_report| *own_report = other.response.as_ref().unwrap().clone()), troubled];
-                let subject = Subject {
-                    position: 1,
-                    member: &members[1],
-                    report: &report,
-                    status: &report.status,
-                    members: &members,
-                };
-                for check in ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS) {
-                    let hint = match check {
-                        Local(_, remedy) => Some(remedy(&subject)),
-                        CrossMember(_, diagnose) => diagnose(&subject).map(|(_, hint)| hint),
-                    };
-                    hint.into_iter().for_each(|hint| check_hint(check.name(), hint));
+                // A quarantine hides the other problems.
+                for report in [report.clone(), Report { quarantine: None, ..report }] {
+                    let members = [member(0, |other| set_state(&mut other.status)), troubled(report)];
+                    check_problems(diagnose_cluster(&observations(&members), None), &members);
                 }
-                let takeover = crate::lost_quorum::takeover(&members[1..]);
-                takeover
-                    .into_iter()
-                    .for_each(|last_resort| check_hint("takeover", Hint::from("wait").with_last_resort(last_resort)));
             }
-            other.response.as_mut().unwrap().status.reachable = vec![NodeId(0)];
+            let other = member(0, |report| {
+                set_state(&mut report.status);
+                report.status.reachable = vec![NodeId(0)];
+            });
             let members = [other, PolledMember { start: start.clone(), ..unresponsive_member(1) }];
-            let Err(error) = &members[1].response else { unreachable!("it is silent") };
-            check_hint(MEMBER_DOWN, unresponsive(&members[1], error, &members).1);
+            check_problems(diagnose_cluster(&observations(&members), None), &members);
         }
     }
 }
@@ -301,7 +319,7 @@ fn every_current_problem_comes_with_hint() {
         report.status.reachable = vec![NodeId(1)];
     });
     check_error("it has no leader, although", |report| report.status.leader = None);
-    check_error("no connection to n0: start the stopped members", |report| {
+    check_error("no connection to n0: check the network between this member and n0", |report| {
         report.status.leader = None;
         report.status.reachable = vec![NodeId(1)];
     });
@@ -325,13 +343,18 @@ fn every_current_problem_comes_with_hint() {
 #[test]
 fn lost_data_without_a_leader_points_to_recovery_only_if_all_members_are_linked() {
     for (lost_records, is_linked) in [(true, true), (true, false), (false, true), (false, false)] {
-        let diagnostics = diagnostics_after_change(|report| {
+        let other = member(0, |report| {
+            report.status.role = ReportedRole::PreCandidate;
+            report.status.leader = None;
+        });
+        let damaged = member(1, |report| {
             report.status.log_incomplete = lost_records;
             report.lag = None;
             report.status.leader = None;
             report.status.reachable.retain(|node| is_linked || *node == NodeId(1));
         });
-        let mentions = |command| diagnostics.iter().any(|(_, text)| text.contains(command));
+        let diagnostics: Vec<_> = diagnose(&[other, damaged]).iter().map(all_steps).collect();
+        let mentions = |command| diagnostics.iter().any(|text| text.contains(command));
         assert!(mentions("ios recover") == is_linked && !mentions("--replace"), "{diagnostics:?}");
     }
 }
@@ -550,7 +573,7 @@ fn stopped_member_is_distinguished_from_unreachable_member() {
     let description = |reachable: Vec<NodeId>| {
         let mut diagnostics =
             diagnose(&[member(0, |report| report.status.reachable = reachable), unresponsive_member(1)]);
-        assert_eq!((diagnostics.len(), diagnostics[0].member), (1, Some(1)), "only the silent member has a finding");
+        assert_eq!((diagnostics.len(), diagnostics[0].member), (1, Some(1)), "only the silent member has a problem");
         diagnostics.remove(0).description
     };
     assert_eq!(description(vec![NodeId(0)]), "it does not respond (refused)");

@@ -164,11 +164,11 @@ impl MemberDirectory {
 
     /// Takes a shared lock, which excludes writers, without modifying the directory. If there is no lock file, there is
     /// no writer either, because every writer creates that file first.
-    pub(super) fn lock_to_read(mut self) -> Result<Self, DirectoryError> {
+    pub(super) fn lock_to_read(mut self, timeout: Duration) -> Result<Self, DirectoryError> {
         if self.directory_handle.contains(LOCK)? {
             let lock =
                 self.lock.insert(self.directory_handle.with_entry("open", LOCK, |path| path.open(OFlags::RDONLY))?);
-            lock_file(&self.data, lock, File::try_lock_shared, super::LOCK_TIMEOUT)?;
+            lock_file(&self.data, lock, File::try_lock_shared, timeout)?;
         }
         Ok(self)
     }

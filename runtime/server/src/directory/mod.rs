@@ -164,7 +164,12 @@ impl Directory {
 
     /// Opens a disk without changing it, even on a read-only file system. The member cannot start while it is open.
     pub fn open_to_read(data: &Path) -> Result<Self, DirectoryError> {
-        Self::open_checked(data, find_with_disk(data)?.lock_to_read()?, Access::READ_OK)
+        Self::open_checked(data, find_with_disk(data)?.lock_to_read(LOCK_TIMEOUT)?, Access::READ_OK)
+    }
+
+    /// Like [`Directory::open_to_read`], but fails at once if a member has the disk open.
+    pub fn try_open_to_read(data: &Path) -> Result<Self, DirectoryError> {
+        Self::open_checked(data, find_with_disk(data)?.lock_to_read(Duration::ZERO)?, Access::READ_OK)
     }
 
     /// Opens the disk in `member`. Permissions and links are checked up front, because the journal would treat a file

@@ -28,12 +28,13 @@ pub use persistence::Persistence;
 pub(crate) use sync_times::SyncTimes;
 
 use crate::{
-    conditions::STALL_TIMEOUT,
     directory::Directory,
     metrics::{Counter, Gauge, Histogram, Registry, duration_histogram, seconds},
 };
 use health::DiskHealth;
-use iosdb_core::{DiskAction, DiskResult, FileId, Nanos, OpId, ReadDisk, Time, message::Storage};
+use iosdb_core::{
+    DiskAction, DiskResult, FileId, Nanos, OpId, ReadDisk, Time, diagnosis::conditions::STALL_TIMEOUT, message::Storage,
+};
 use iosdb_net::clock::Clock;
 use mio::Waker;
 use std::{

@@ -1,8 +1,8 @@
 //! The 99th percentile of the duration of recent group commits. A group commit is one write and one sync of all the
 //! journal records that have gathered.
 
-use crate::{conditions::SLOW_SYNC, recent::RecentSamples};
-use iosdb_core::{Nanos, Time};
+use crate::recent::RecentSamples;
+use iosdb_core::{Nanos, Time, diagnosis::conditions::SLOW_SYNC};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted in one extra bucket.
 const BOUNDS_US: [u64; 14] =

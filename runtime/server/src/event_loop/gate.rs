@@ -2,12 +2,12 @@
 
 use super::EventLoop;
 use crate::{
-    conditions::{QUARANTINED, REFUSED},
     directory::{DirectoryHandle, MetadataWriter},
     revisions::long_revisions_warning,
 };
 use iosdb_core::{
     Input, Time, UnixTime,
+    diagnosis::conditions::{QUARANTINED, REFUSED},
     lifecycle::{Gate, Metadata},
     links::{GatePolicy, LinkInput, Topology},
     message::AbandonmentStage,
@@ -138,7 +138,8 @@ impl<S: Service> EventLoop<S> {
         if std::mem::replace(&mut self.gate.logged_condition, name) == name {
             return;
         }
-        for diagnostic in (overview.doctor)(overview).iter().filter(|diagnostic| diagnostic["name"].as_str() == name) {
+        let diagnostics = (overview.doctor)(overview).diagnostics;
+        for diagnostic in diagnostics.iter().filter(|diagnostic| diagnostic["name"].as_str() == name) {
             let [description, next_step] =
                 ["what", "next_step"].map(|field| diagnostic[field].as_str().unwrap_or_default());
             tracing::warn!(

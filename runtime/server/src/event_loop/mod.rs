@@ -24,7 +24,7 @@ use crate::{
     audit_log::AuditLog,
     clients::{Clients, EVENTS_PER_POLL, Workers},
     cluster_query::ClusterQueries,
-    conditions::{self, ConditionMonitor},
+    condition_monitor::ConditionMonitor,
     disk::Disk,
     event_logger::{NodeEventLogger, log_shortened_heartbeat},
     events::EventLog,
@@ -43,6 +43,7 @@ use crate::{
 use iosdb_core::{
     DiskAction, Fault, Input, Nanos, Node, NodeEvent, NodeId, OpId, Output, Time,
     connections::NodeMemory,
+    diagnosis::conditions,
     links::LinkInput,
     message::{ClientResponse, Host, PeerMessage, Rejection, Report},
     service::Service,

@@ -8,13 +8,14 @@ mod file;
 use crate::{
     Directory, VERSION,
     cluster_query::MemberReplies,
-    conditions::{CERTIFICATE_EXPIRING, CERTIFICATE_INVALID, Condition, ConditionMonitor, NO_LEADER, PEER_UNREACHABLE},
+    condition_monitor::ConditionMonitor,
     protobuf::{EventsResponse, MemberEvent},
     usage::decode_replies,
 };
 use file::EventFile;
 use iosdb_core::{
     Membership, Nanos, Node, NodeEvent, NodeId, StepDown, Time, UnixTime,
+    diagnosis::conditions::{CERTIFICATE_EXPIRING, CERTIFICATE_INVALID, Condition, NO_LEADER, PEER_UNREACHABLE},
     message::{Admin, Report, Status},
     service::Service,
 };

@@ -1,9 +1,11 @@
 //! The metrics that derive from the status of a member. They are computed for each scrape.
 
 use super::{LabeledSeries, Latency, Registry, peer_label, seconds};
-use crate::{conditions, seam::Diagnostics};
+use crate::seam::Diagnostics;
 use iosdb_core::{
-    Latencies, Nanos, member_id,
+    Latencies, Nanos,
+    diagnosis::conditions,
+    member_id,
     message::{Alarm, AlarmKind, Report, ReportedRole, Storage},
     service::Activity,
 };

@@ -147,10 +147,11 @@ function headline(members, diagnostics) {
   if (!diagnostics.length) return "Healthy";
   const isLeaderless = diagnostics.some(({ name, node }) => name === "no-leader" && node === null);
   if (!isLeaderless) return plural(diagnostics.length, "problem");
-  // If most voters respond, the cause may be an election that is still in progress.
+  // If most voters respond, the cause may be an election that is still in progress. Otherwise this member cannot tell
+  // whether the others are down, or have a quorum without it.
   const voters = members.filter((member) => member.member_role !== "reader");
   const responding = voters.filter((member) => !member.silence);
-  return responding.length * 2 > voters.length ? "No leader" : "No quorum";
+  return responding.length * 2 > voters.length ? "No leader" : "No quorum in reach";
 }
 
 function figures({ members, findings: diagnostics, timeline, keys, leases, state, history, backup_time_ms }) {
@@ -204,10 +205,11 @@ export function overview(view) {
     },
   };
   const draw = (state) => {
-    const { members, findings: diagnostics, revision } = state;
+    const { members, findings: diagnostics, notes, revision } = state;
     const versions = [...new Set(members.flatMap((member) => member.version ?? []))].join(", ");
     const facts = muted(`version ${versions} · revision ${revision}`);
-    const steps = h("div.findings", diagnostics.map(diagnosticNotice), lastResorts(diagnostics, fold));
+    const effect = notes.length > 0 && notice("info", prose(notes.map((note) => `${sentence(note)}.`).join(" ")));
+    const steps = h("div.findings", effect, diagnostics.map(diagnosticNotice), lastResorts(diagnostics, fold));
     const problems = diagnostics.length > 0 && card("Problems and next steps", h("code", "ios doctor"), steps);
     // In an outage, the next steps must be visible without scrolling.
     const isUrgent = diagnostics.some((diagnostic) => diagnostic.now);

@@ -13,8 +13,8 @@ use crate::{
     process::output::{format_table, print_bytes, print_line, print_notice},
 };
 use clap::Args;
-use iosdb_admin::{members::query_all, survival::ClusterSurvival};
-use iosdb_core::{Layout, LossImpact, Nanos, NodeId, NodeSet, Progress};
+use iosdb_admin::members::{observations, query_all};
+use iosdb_core::{Layout, LossImpact, Nanos, NodeId, NodeSet, Progress, diagnosis::ClusterSurvival};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -53,7 +53,8 @@ pub fn run(global: &Global, arguments: &Quorum) -> Result<Exit, CommandError> {
             check_access(&members)?;
             let no_response =
                 "no member responds. Run `ios doctor`, or evaluate a planned cluster with `ios quorum FILE`";
-            ClusterSurvival::of(&members).ok_or_else(|| CommandError::new(Exit::Unreachable, no_response))?
+            ClusterSurvival::of(&observations(&members))
+                .ok_or_else(|| CommandError::new(Exit::Unreachable, no_response))?
         }
     };
     if arguments.scenario {

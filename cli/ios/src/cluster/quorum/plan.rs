@@ -5,9 +5,10 @@ use crate::{
     exit::{CommandError, Exit},
     options::parse_duration_with_unit,
 };
-use iosdb_admin::survival::ClusterSurvival;
 use iosdb_config::ClusterFile;
-use iosdb_core::{Configuration, ConfigurationSpec, Delays, Layout, Nanos, NodeId, Options, QuorumSpec};
+use iosdb_core::{
+    Configuration, ConfigurationSpec, Delays, Layout, Nanos, NodeId, Options, QuorumSpec, diagnosis::ClusterSurvival,
+};
 use std::path::Path;
 
 /// The default round trip within a zone.

@@ -1,8 +1,7 @@
 //! Writes a layout as a scenario for the simulator, in which the zones fail one after another.
 
 use super::sites;
-use iosdb_admin::survival::ClusterSurvival;
-use iosdb_core::{Nanos, NodeId, NodeSet, QuorumSpec};
+use iosdb_core::{Nanos, NodeId, NodeSet, QuorumSpec, diagnosis::ClusterSurvival};
 
 /// How long each outage lasts, and also the pause before it, in election timeouts.
 const OUTAGE_ELECTION_TIMEOUTS: u64 = 20;

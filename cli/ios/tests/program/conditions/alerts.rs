@@ -20,7 +20,7 @@ fn every_alert_links_to_its_section_of_the_runbook() {
 #[test]
 fn every_condition_has_an_alert() {
     let rules = read_repository_file("deploy/alerts.yml");
-    for condition in iosdb_server::conditions::ALL {
+    for condition in iosdb_core::diagnosis::conditions::ALL {
         let alert = alert_name(condition.name);
         let name = condition.name;
         let rule = rules.split("- alert: ").find(|rule| rule.starts_with(&format!("{alert}\n"))).expect(name);

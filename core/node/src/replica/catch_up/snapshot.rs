@@ -53,7 +53,7 @@ use crate::{
     ids::{Index, NodeId},
     interface::{Ignored, NodeEvent, StepDown},
     journal::{BlockRead, SnapshotMeta},
-    message::PeerMessage,
+    message::{PeerMessage, Utilization},
     options::SNAPSHOT_BLOCK_MAX,
     replica::{
         Replica,
@@ -136,6 +136,17 @@ impl CatchUp {
     /// Whether this replica has lost its state, or lacks so many batches that a snapshot has to replace its state.
     pub(crate) fn lacks_state(&self, member: &Member) -> bool {
         member.paxos.has_lost_state() || self.is_snapshot_arriving()
+    }
+
+    /// The bytes that have arrived of the snapshot that this replica is receiving, and its length.
+    pub(crate) fn snapshot_received(&self) -> Utilization {
+        self.snapshots.receiving.as_ref().map_or_else(
+            Utilization::default,
+            |IncomingSnapshot { meta, next, .. }| Utilization {
+                used: next.saturating_mul(meta.block.into()).min(meta.length),
+                limit: meta.length,
+            },
+        )
     }
 
     /// Whether a snapshot is arriving and its transfer has not stalled. If so, the missing entries need not be fetched.

@@ -19,6 +19,7 @@ pub(super) fn render(overview: Option<&Overview>) -> Response {
 
 fn to_json(overview: &Overview) -> Value {
     let Report { status, usage, .. } = &overview.own;
+    let doctor = (overview.doctor)(overview);
     json!({
         "member": status.node.to_string(),
         "revision": status.revision.0.to_string(),
@@ -28,7 +29,8 @@ fn to_json(overview: &Overview) -> Value {
         "history": utilization(usage.history),
         "backup_time_ms": usage.backup.map(|backup| backup.time).filter(|time| time.is_known()).map(|time| time.0),
         "members": Value::from_iter(overview.members.keys().map(|node| member(overview, *node))),
-        "findings": (overview.doctor)(overview),
+        "findings": doctor.diagnostics,
+        "notes": doctor.notes,
         "timeline": Value::from_iter(overview.timeline.iter().map(|loads| timeline_point(loads))),
     })
 }

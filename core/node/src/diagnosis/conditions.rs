@@ -2,18 +2,21 @@
 //! member rejects requests or cannot serve. A warning announces such a problem in advance.
 //!
 //! Each condition is a function of the member's own [`Report`], and has one name everywhere: in the metric
-//! `ios_condition`, in the log ([`monitor`]), in the diagnostics of `ios doctor`, in `deploy/alerts.yml` and in
+//! `ios_condition`, in the member's log, in the diagnostics of `ios doctor`, in `deploy/alerts.yml` and in
 //! `docs/operations/runbook.md`.
 
-mod monitor;
-
-pub(crate) use monitor::ConditionMonitor;
-
-use iosdb_core::{
-    Nanos, NodeId,
+use crate::{
+    ids::NodeId,
     message::{
         Certificate, Expiry, Handshake, Host, MemberState, Relation, Report, ReportedRole, Status, Storage, Utilization,
     },
+    time::Nanos,
+};
+use alloc::{
+    borrow::ToOwned,
+    format,
+    string::{String, ToString},
+    vec::Vec,
 };
 
 /// By how many entries a member may lag and still be up to date. This equals the largest possible window.
@@ -21,15 +24,25 @@ pub const LAG_MAX: u64 = 4096;
 /// A member is reported once it has been behind for this long, so that a burst does not take it out of service.
 const BEHIND_GRACE: Nanos = Nanos::secs(2);
 /// A disk slows all clients down if its p99 sync latency exceeds this.
-pub(crate) const SLOW_SYNC: Nanos = Nanos::millis(25);
+pub const SLOW_SYNC: Nanos = Nanos::millis(25);
 /// A disk without progress for this long has stalled.
-pub(crate) const STALL_TIMEOUT: Nanos = Nanos::secs(10);
+pub const STALL_TIMEOUT: Nanos = Nanos::secs(10);
 /// The percentage of a limit above which a warning begins.
 pub const WARN_PERCENT: u64 = 80;
 /// This many unplanned elections in ten minutes cause a warning. A healthy cluster elects only after a failure.
 const MANY_ELECTIONS_MIN: u64 = 5;
 /// A disk is nearly full if its free space is below both this many bytes and a tenth of the disk's size.
 const DISK_FREE_MIN: u64 = 10 << 30;
+/// The suffix of the version that a member reports if it may inject faults into calls.
+pub const VERSION_FOR_TESTS: &str = "+faults";
+
+/// The errors that also occur during a normal startup, of this member or of another.
+pub const STARTUP_CONDITIONS: [&str; 6] =
+    [REFUSED.name, BOOTSTRAPPING.name, LEARNER.name, NO_LEADER.name, BEHIND.name, PEER_UNREACHABLE.name];
+
+/// The conditions of the whole cluster, which all members report alike.
+pub const CLUSTER_WIDE_CONDITIONS: [&str; 5] =
+    [FOREIGN_MEMBER.name, QUOTA_EXCEEDED.name, QUOTA_NEARLY_FULL.name, ALARM.name, BACKUP_OVERDUE.name];
 
 /// A problem of one member that needs an operator's attention.
 #[derive(Debug)]
@@ -47,7 +60,7 @@ impl Condition {
     pub fn describe(&self, report: &Report) -> Option<String> {
         // A quarantined member is cut off from its cluster, so conditions such as a missing leader are only
         // consequences of the quarantine, and are not reported separately.
-        let is_consequence = report.quarantine.is_some() && monitor::STARTUP_CONDITIONS.contains(&self.name);
+        let is_consequence = report.quarantine.is_some() && STARTUP_CONDITIONS.contains(&self.name);
         (self.check)(report).filter(|_| !is_consequence)
     }
 }
@@ -176,7 +189,7 @@ fn root_on_loopback(report: &Report) -> Option<String> {
 
 fn for_tests(report: &Report) -> Option<String> {
     let sentence = "its cluster was created to test clients, and may fail their requests on purpose";
-    describe_if(report.host.version.ends_with(crate::VERSION_FOR_TESTS), sentence)
+    describe_if(report.host.version.ends_with(VERSION_FOR_TESTS), sentence)
 }
 
 fn disk_corrupted(report: &Report) -> Option<String> {
@@ -221,9 +234,11 @@ fn quarantined(report: &Report) -> Option<String> {
 fn log_forked(Report { status, forks, quarantine, .. }: &Report) -> Option<String> {
     let is_stuck =
         status.leader.is_none_or(|leader| forks.contains(&leader)) && quarantine.is_none() && !forks.is_empty();
-    is_stuck.then(|| {
-        format!("its log has forked from that of {}: each member has writes that the other lacks", names(forks))
-    })
+    is_stuck.then(|| describe_fork(forks))
+}
+
+pub(super) fn describe_fork(others: &[NodeId]) -> String {
+    format!("its log has forked from that of {}: each member has writes that the other lacks", names(others))
 }
 
 fn refused(report: &Report) -> Option<String> {
@@ -273,15 +288,14 @@ fn bootstrapping(Report { status, may_shorten_members, .. }: &Report) -> Option<
 }
 
 fn learner(Report { status, .. }: &Report) -> Option<String> {
-    let is_member = status.members.contains(&status.node);
-    describe_if(
-        status.role == ReportedRole::Learner,
-        if is_member {
-            "its disk is new and has no vote yet"
-        } else {
-            "it is a learner, and has no vote until it is promoted"
-        },
-    )
+    describe_if(status.role == ReportedRole::Learner, describe_learner(status.members.contains(&status.node)))
+}
+
+pub(super) fn describe_learner(is_member: bool) -> &'static str {
+    match is_member {
+        true => "its disk is new and has no vote yet",
+        false => "it is a learner, and has no vote until it is promoted",
+    }
 }
 
 fn no_leader(Report { status, .. }: &Report) -> Option<String> {

@@ -1,9 +1,9 @@
 //! Checks all conditions (the problems that a member reports to operators) once a second, and logs when each begins and
 //! ends. Also keeps the history that some conditions need.
 
-use super::{ALL, BEHIND, BOOTSTRAPPING, Condition, LEARNER, NO_LEADER, PEER_UNREACHABLE, REFUSED};
 use iosdb_core::{
     Index, Nanos, Time,
+    diagnosis::conditions::{ALL, Condition, LEARNER, STARTUP_CONDITIONS},
     message::{Rejections, Report},
 };
 use iosdb_net::LogLimiter;
@@ -15,10 +15,8 @@ const CHECK_INTERVAL: Nanos = Nanos::secs(1);
 const RECENT_CHECKS: usize = 60;
 /// How many times the start of one condition is logged before rate limiting begins.
 const LOG_BURST: u32 = 10;
-/// These errors also occur during a normal startup, of this member or of another. So they are logged as warnings at
-/// first, and as errors once they have lasted for [`STARTUP_CHECKS`] checks.
-pub(super) const STARTUP_CONDITIONS: [&str; 6] =
-    [REFUSED.name, BOOTSTRAPPING.name, LEARNER.name, NO_LEADER.name, BEHIND.name, PEER_UNREACHABLE.name];
+/// The [`STARTUP_CONDITIONS`] are logged as warnings at first, and as errors once they have lasted for this many
+/// checks.
 const STARTUP_CHECKS: u64 = 60;
 
 pub(crate) struct ConditionMonitor {
