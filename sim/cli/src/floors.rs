@@ -26,7 +26,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         // The following oracles are checked only in seeds that contain the fault or the operator's request that they
         // are about.
         Oracle::Restore | Oracle::Copies => 3.0,
-        Oracle::Lifecycle => 5.0,
+        Oracle::Lifecycle | Oracle::Advice => 5.0,
         Oracle::Change => 30.0,
         Oracle::Divergence => 0.6,
         // Assertions occur only in handwritten scenarios, never in generated ones.

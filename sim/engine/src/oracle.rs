@@ -153,6 +153,8 @@ oracles! {
     /// Checked in scenarios with the directive `lifecycle`. See `world/fleet/guarantees.rs` and `rules.rs` beside it.
     Lifecycle = "lifecycle", "No recovery loses a write without a warning, and no cluster is quarantined without \
                               cause.",
+    /// Checked in scenarios with the directive `lifecycle`. See `world/fleet/advice.rs`.
+    Advice = "advice", "The advice of `ios doctor` restores service, and never gives up a quorum that is serving.",
     Scrub = "scrub", "A running member finds and repairs its corrupted files.",
     /// With lazy seals, the second copy of a record's header is durable within five times `seal_idle` plus a few syncs.
     Seal = "seal", "Corruption of a record is detectable soon after it is written.",

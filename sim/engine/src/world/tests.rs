@@ -129,8 +129,8 @@ fn trace_of(scenario: &Scenario) -> (Outcome, Vec<TraceEvent>) {
 }
 
 #[test]
-fn the_operator_rejoins_a_new_member_of_an_abandoned_cluster_that_has_yielded() {
-    // The plan abandons the takeover of n0, but the operator keeps it, because the original cluster has no leader yet.
+fn the_advice_keeps_the_original_cluster_after_a_takeover_was_abandoned() {
+    // When the plan ends, the abandoned takeover of n0 still has a leader, and the original cluster has none yet.
     let text = "
         lifecycle
         seed 270108003359
@@ -143,8 +143,11 @@ fn the_operator_rejoins_a_new_member_of_an_abandoned_cluster_that_has_yielded() 
         run 11570ms";
     let (outcome, trace) = trace_of(&text.parse().unwrap());
     assert_eq!(outcome.violation, None);
-    let is_join = |event: &&TraceEvent| matches!(event, TraceEvent::Remark(text) if text.contains("lets n1 join"));
-    assert_eq!(trace.iter().filter(is_join).count(), 2);
+    let joins = trace.iter().filter_map(|event| match event {
+        TraceEvent::Remark(text) => text.strip_prefix("+ The operator lets ")?.split(' ').next(),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(joins), ["n0"]);
 }
 
 #[test]

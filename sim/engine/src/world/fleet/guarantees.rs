@@ -166,6 +166,11 @@ impl World {
         self.machine(machine_id).image.directory.contacts.is_test_copy
     }
 
+    /// The cluster that the directory on this machine belonged to when it was last open.
+    pub(super) fn cluster_of_directory(&self, machine_id: NodeId) -> Option<ClusterId> {
+        self.machine(machine_id).image.directory.contacts.cluster
+    }
+
     pub(super) fn record_cluster(&mut self, machine_id: NodeId) {
         let Some(cluster) = self.cluster_at(machine_id) else { return };
         self.directory(machine_id).contacts.cluster = Some(cluster);

@@ -14,14 +14,20 @@
 //! | `sockets` | the TCP connections between machines |
 //! | `links` | performs the steps of a process's [`Links`](iosdb_core::links::Links) and [`Gate`] |
 //! | `node` | the loop around a node, and its client |
-//! | `operator` | restores service after the plan, using only what members report |
+//! | `operator` | restores service after the plan, by following the remedies of the real diagnosis |
+//! | `polls` | collects the reports for a diagnosis, as seen from one position |
+//! | `procedures` | the commands that an operator can run |
+//! | `advice` | the oracle for the remedies |
 //! | `guarantees` | the oracles for what users need after a disaster |
 //! | `rules` | the oracles for reads, quarantines and links |
 
+mod advice;
 mod guarantees;
 mod links;
 mod node;
 mod operator;
+mod polls;
+mod procedures;
 mod rules;
 mod sockets;
 mod startup;
@@ -216,6 +222,7 @@ impl World {
         self.check_machine(machine_id);
         self.check_guarantees(machine_id);
         let is_second = self.driver(machine_id).ticks.is_multiple_of(TICKS_PER_SECOND);
+        self.check_advice(machine_id, is_second);
         self.maintain_sockets(machine_id);
         self.observe_members(machine_id, is_second);
         if is_second {

@@ -1,116 +1,101 @@
 //! The simulated operator of a fleet. After the plan, all links heal and all machines are switched on. The operator
-//! then follows the recovery procedures below, knowing only what members report, and applies each at most once per
-//! machine and cluster. In the end, the machine of each initial member must vote and serve a new write.
+//! then runs the diagnosis of `ios doctor` again and again, and follows its remedies. In the end, the machine of each
+//! initial member must vote and serve a new write.
 //!
-//! | the reports show | the operator |
-//! | --- | --- |
-//! | a leader | keeps the cluster with the highest revision, and makes every machine join that is not a member |
-//! | members whose log has forked from the leader's | stops them all, before they join again |
-//! | a member that has yielded, because its cluster was abandoned earlier | makes that machine join again |
-//! | a voter at another address than its cluster lists | updates the address |
-//! | a machine that has joined, but whose former disk has the vote | replaces that disk |
-//! | a member that is rejected as a copy, but not in quarantine | restarts it |
-//! | a member that a reader still rejects as a copy after that | empties its directory |
-//! | no leader, and the most recent member in a quarantine that can be lifted | lifts the quarantine |
-//! | no leader, but data | takes over on the most recent member |
-//! | no member that has ever served | bootstraps with a new token, unless a quorum only waits for emptied disks |
+//! The operator has no recovery rules. It adds only what a diagnosis cannot know:
+//!
+//! - It wants a voter on the machine of each initial member, and adds a new member where the cluster lists none.
+//! - It knows that a lost disk will not come back, so it takes a last resort when the first step has not helped.
+//! - If it has to choose between clusters or disks, it keeps the one with the highest revision.
 
-use super::{addresses_of, machine_at};
+use super::{
+    addresses_of, machine_at,
+    polls::{Poll, Position},
+    procedures::member_id_at,
+};
 use crate::{
     oracle::Oracle,
-    scenario::faults::{CommandLine, Mode},
     world::{Phase, World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    ClusterId, Configuration, ConfiguredRole, ConnectionId, Edit, Membership, MembershipEntry, Nanos, NodeId, NodeSet,
-    Reservation, Time, View,
-    message::{Admin, LinkRejection, Quarantine, Report, ReportedRole},
+    ClusterId, ConfiguredRole, Edit, Nanos, NodeId, NodeSet, Reservation, Time, View,
+    diagnosis::{LastResort, Problem, Step, newest_report},
+    message::{LinkRejection, Quarantine, Report, ReportedRole},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The interval at which the operator reads the reports.
+/// The interval at which the operator runs the diagnosis.
 const POLL_INTERVAL: Nanos = Nanos::millis(500);
+/// How long the operator waits before it acts on a problem that also occurs briefly in a healthy cluster.
+const PATIENCE: Nanos = Nanos::secs(1);
 /// How long the operator waits for a leader. That is enough for a half-open connection to time out, and for an
 /// election.
 const LEADER_TIMEOUT: Nanos = Nanos::secs(9);
-/// The token with which the operator bootstraps a new cluster. No generated scenario uses it.
-const NEW_TOKEN: u8 = u8::MAX;
-
-type Reports = BTreeMap<NodeId, Report>;
+/// How often a machine may have to join the same cluster. A second time is needed if a reservation has promoted the
+/// machine's former disk, or if the machine has yielded to a cluster that was still running.
+const JOINS_MAX: u32 = 2;
 
 #[derive(Default)]
 struct Operator {
-    /// The cluster that the operator has decided to keep.
-    chosen_cluster: Option<ClusterId>,
-    /// The procedures that have been applied, each with its machine and cluster.
-    applied_procedures: BTreeSet<(&'static str, NodeId, Option<ClusterId>)>,
+    /// The step that is advised for each machine, and since when.
+    advised: BTreeMap<NodeId, (Step, Time)>,
+    /// The machines that are to join with an empty directory. That takes several rounds, and needs a leader.
+    joining: NodeSet,
+    joins: BTreeMap<(NodeId, Option<ClusterId>), u32>,
+    /// The other procedures that have been applied, each with its machine and cluster. None is applied twice, so that a
+    /// repetition cannot hide that a procedure has failed.
+    applied: BTreeSet<(&'static str, NodeId, Option<ClusterId>)>,
 }
 
 impl World {
     /// Heals all faults and runs the operator. Reports a violation unless service is restored within `within`.
     pub(super) fn restore_service(&mut self, within: Nanos) {
         let began = self.now();
-        let nodes = self.machine_ids().collect();
         self.outcome.checks.count(Oracle::Liveness);
         self.phase = Phase::Liveness(began + within);
+        self.end_faults();
+        let mut operator = Operator::default();
+        let mut waits_since = began;
+        while self.outcome.violation.is_none() {
+            let poll = self.poll(Position::Everywhere);
+            let problems = poll.diagnose();
+            let leader = poll.leader();
+            if leader.is_some_and(|leader| self.is_service_restored(&poll, leader, began)) {
+                return;
+            }
+            if self.now() >= began + within {
+                return self.report_violation(Oracle::Liveness, describe_failure(&poll, &problems));
+            }
+            self.follow_remedies(&mut operator, &poll, &problems);
+            if let Some(leader) = leader {
+                waits_since = self.now();
+                self.add_missing_members(&mut operator, &poll, leader);
+            } else if waits_since + LEADER_TIMEOUT <= self.now()
+                && self.recover_cluster(&mut operator, &poll, &problems)
+            {
+                waits_since = self.now();
+            }
+            self.run_fleet_for(POLL_INTERVAL);
+        }
+    }
+
+    /// Heals the network, switches all machines on, and then removes the copies that the plan has put on other
+    /// machines.
+    fn end_faults(&mut self) {
+        let nodes = self.machine_ids().collect();
         self.plan.clear();
         self.network.heal_permanently(nodes);
         self.trace(TraceEvent::Healed { nodes });
         for machine_id in nodes.iter() {
             _ = self.incarnation_of(machine_id) > 0 && self.start_process(machine_id);
         }
-        let mut operator = Operator::default();
-        let mut waits_since = began;
         self.run_fleet_for(Nanos::secs(3));
         for machine_id in nodes.iter() {
-            if self.machine(machine_id).image.address != machine_id {
-                self.trace_operator(format!(
-                    "switches off {machine_id}, which announces the address of another machine"
-                ));
-                self.kill_process(machine_id, false, None);
-            } else if self.is_test_copy(machine_id) {
-                self.trace_operator(format!("removes the test copy on {machine_id}"));
+            if self.machine(machine_id).image.address != machine_id || self.is_test_copy(machine_id) {
+                self.trace_operator(format!("removes the copy on {machine_id}"));
                 self.kill_process(machine_id, false, None);
                 self.wipe_directory(machine_id);
             }
-        }
-        while self.outcome.violation.is_none() {
-            let reports: Reports =
-                nodes.iter().filter_map(|machine_id| Some((machine_id, self.node_at(machine_id)?.report()))).collect();
-            let leaders = reports.iter().filter(|(_, report)| report.status.role == ReportedRole::Leader);
-            let leader = leaders
-                .max_by_key(|(_, report)| (report.status.cluster == operator.chosen_cluster, report.status.revision));
-            if self.now() >= began + within {
-                let states: Vec<_> = reports
-                    .iter()
-                    .map(|(machine_id, report)| format!("{machine_id} is {}", report.status.role.name()))
-                    .collect();
-                let text = format!("the operator knows no further recovery procedure: {}", states.join(", "));
-                self.report_violation(Oracle::Liveness, text);
-            } else if let Some((&machine_id, _)) = reports.iter().find(|(machine_id, report)| {
-                is_superseded(report) && operator.applied_procedures.insert(("restart", **machine_id, None))
-            }) {
-                self.trace_operator(format!(
-                    "restarts {machine_id}, because another member has seen a later start from the same data directory"
-                ));
-                self.kill_process(machine_id, false, Some(POLL_INTERVAL));
-            } else if let Some((&machine_id, _)) = reports.iter().find(|(machine_id, report)| {
-                is_old_copy_for_reader(report) && operator.applied_procedures.insert(("empty", **machine_id, None))
-            }) {
-                self.trace_operator(format!("empties {machine_id}, because a reader rejects it as an old copy"));
-                self.kill_process(machine_id, false, None);
-                self.wipe_directory(machine_id);
-            } else if let Some((leader, report)) = leader {
-                operator.chosen_cluster = report.status.cluster;
-                waits_since = self.now();
-                if self.bring_into_cluster(&mut operator, &reports, *leader, began) {
-                    return;
-                }
-            } else if waits_since + LEADER_TIMEOUT <= self.now() {
-                self.recover_cluster(&mut operator, &reports);
-                waits_since = self.now();
-            }
-            self.run_fleet_for(POLL_INTERVAL);
         }
     }
 
@@ -119,254 +104,276 @@ impl World {
         while self.outcome.violation.is_none() && self.advance_fleet(until) {}
     }
 
-    /// Traces an action of the operator.
-    fn trace_operator(&mut self, text: String) {
-        self.trace(TraceEvent::Remark(format!("+ The operator {text}.")));
-    }
-
-    /// Takes the next steps to bring all machines into the cluster of `leader`. Returns whether all of them vote, and
-    /// have served a write that was made after `since`.
-    fn bring_into_cluster(&mut self, operator: &mut Operator, reports: &Reports, leader: NodeId, since: Time) -> bool {
+    /// Whether the machines of all voters and of all initial members vote, and have served a write that was made after
+    /// `since`.
+    fn is_service_restored(&mut self, poll: &Poll, leader: NodeId, since: Time) -> bool {
         let membership = self.node_at(leader).expect("it has reported").membership();
-        for (machine_id, Report { status, .. }) in reports {
-            let is_elsewhere = |disk: &MembershipEntry| {
-                disk.nonce == self.directory_id_at(*machine_id) && member_id_at(&membership, *machine_id).is_none()
-            };
-            if membership.voters.get(&status.node).is_some_and(is_elsewhere) {
-                let edit = Edit { moves: [(status.node, addresses_of(*machine_id))].into(), ..Edit::default() };
-                self.edit_members(leader, &edit, &format!("move member {} to {machine_id}", status.node.0));
-                return false;
-            }
-        }
-        // Either end of a link may be the one that reports the fork.
-        let is_forked = |report: &Report| {
-            report.forks.contains(&membership.node) || reports[&leader].forks.contains(&report.status.node)
-        };
-        for (machine_id, report) in
-            reports.iter().filter(|(_, report)| report.quarantine.is_none() && is_forked(report))
-        {
-            let task = if report.status.role == ReportedRole::Learner {
-                "stop a forked learner"
-            } else {
-                "stop a forked voter"
-            };
-            if report.status.cluster == operator.chosen_cluster
-                && operator.applied_procedures.insert((task, *machine_id, operator.chosen_cluster))
-            {
-                self.trace_operator(format!("stops {machine_id}, so that no new disk copies its side of the fork"));
-                self.kill_process(*machine_id, false, None);
-                operator.applied_procedures.remove(&("join", *machine_id, operator.chosen_cluster));
-                return false;
-            }
-        }
-        self.let_yielded_members_join_again(operator, reports);
-        let voters = membership.voters.values().filter_map(|disk| machine_at(&disk.addresses));
-        let mut is_done = true;
-        for machine_id in voters.chain(self.scenario.cluster.initial_members()).collect::<NodeSet>().iter() {
+        let cluster = self.cluster_at(leader);
+        let voters: NodeSet = membership.voters.values().filter_map(|disk| machine_at(&disk.addresses)).collect();
+        voters.union(self.initial_machines()).iter().all(|machine_id| {
             let fits = |report: &&Report| {
-                report.status.cluster == operator.chosen_cluster
+                report.status.cluster == cluster
                     && report.quarantine.is_none()
                     && !report.forks.contains(&membership.node)
             };
             let voter =
-                reports.get(&machine_id).filter(fits).and_then(|report| membership.voters.get(&report.status.node));
-            let votes = voter.is_some_and(|disk| disk.nonce == self.directory_id_at(machine_id));
-            is_done &= votes && self.driver(machine_id).observed.served_at > since;
-            let is_rejected = reports
-                .get(&machine_id)
-                .is_some_and(|report| report.rejection.is_some_and(|(peer, _)| peer == membership.node));
-            if votes && !is_rejected {
+                poll.report_of(machine_id).filter(fits).and_then(|report| membership.voters.get(&report.status.node));
+            voter.is_some_and(|disk| disk.nonce == self.directory_id_at(machine_id))
+                && self.driver(machine_id).observed.served_at > since
+        })
+    }
+
+    /// Follows the remedy of the first problem of each machine.
+    fn follow_remedies(&mut self, operator: &mut Operator, poll: &Poll, problems: &[Problem]) {
+        let now = self.now();
+        let mut earlier = std::mem::take(&mut operator.advised);
+        for problem in problems {
+            let Some(machine_id) = poll.subject_of(problem).map(|machine| machine.id) else { continue };
+            if operator.advised.contains_key(&machine_id) || operator.joining.contains(machine_id) {
                 continue;
             }
-            // Exercise both ways to become a voter, depending on the seed: through a reservation, or as the replacement
-            // of a lost disk.
-            let replaces = member_id_at(&membership, machine_id).is_some() && self.scenario.seed.is_multiple_of(2);
+            let step = &problem.remedy.step;
+            let since = earlier.remove(&machine_id).filter(|(known, _)| known == step).map_or(now, |(_, since)| since);
+            let is_due = now.since(since) >= PATIENCE || !may_pass(step);
+            let has_acted = is_due
+                && (self.take_step(operator, poll, machine_id, step)
+                    || problem
+                        .remedy
+                        .last_resorts
+                        .iter()
+                        .any(|last_resort| self.repair_member(operator, poll, machine_id, last_resort)));
+            operator.advised.insert(machine_id, (step.clone(), if has_acted { now } else { since }));
+        }
+    }
+
+    /// Takes the first step of a remedy. Returns false if there is nothing to do: the network is healed, every disk
+    /// that still exists is in place, and the remaining steps only tell the operator to wait or to keep something.
+    fn take_step(&mut self, operator: &mut Operator, poll: &Poll, machine_id: NodeId, step: &Step) -> bool {
+        let leader = poll.leader().filter(|leader| self.node_at(*leader).is_some());
+        let status = poll.report_of(machine_id).map(|report| &report.status);
+        match (step, leader, status) {
+            (Step::Start | Step::StartIfStopped, ..) => {
+                self.trace_operator(format!("starts {machine_id}"));
+                self.start_process(machine_id)
+            }
+            (Step::ResolveRejection(LinkRejection::Incarnation | LinkRejection::OldCopy), _, Some(status))
+                if operator.applied.insert(("restart", machine_id, status.cluster)) =>
+            {
+                self.trace_operator(format!("starts {machine_id} again with the directory that it used last"));
+                self.stop_member(leader, machine_id, Some(POLL_INTERVAL));
+                true
+            }
+            // The stop alone repairs nothing, so the last resort follows at once.
+            (Step::StopForkedMembers, Some(_), _) => {
+                self.trace_operator(format!("stops {machine_id}, so that no new disk copies its side of the fork"));
+                self.stop_member(leader, machine_id, None);
+                false
+            }
+            // The member's log asks for the commands that make the cluster expect it.
+            (Step::MountDiskOrAwaitJoin { .. }, Some(leader), _) => self.begin_join(operator, leader, machine_id),
+            (Step::Reserve { .. }, Some(leader), Some(status)) => {
+                let reservation =
+                    Reservation { addresses: addresses_of(machine_id), promotes: true, role: ConfiguredRole::Voter };
+                let edit = Edit { reserve: [(status.node, reservation)].into(), ..Edit::default() };
+                self.edit_members(leader, &edit, &format!("expect a member at {machine_id}"))
+            }
+            (Step::AddMember { .. }, Some(leader), Some(status)) => {
+                let edit = Edit { add: NodeSet::only(status.node), ..Edit::default() };
+                self.edit_members(leader, &edit, &format!("add the learner on {machine_id}"))
+            }
+            (Step::MoveOrRevert { .. }, Some(leader), Some(status)) => {
+                let edit = Edit { moves: [(status.node, addresses_of(machine_id))].into(), ..Edit::default() };
+                self.edit_members(leader, &edit, &format!("move member {} to {machine_id}", status.node.0))
+            }
+            _ => false,
+        }
+    }
+
+    fn stop_member(&mut self, leader: Option<NodeId>, machine_id: NodeId, restart_after: Option<Nanos>) {
+        leader.into_iter().for_each(|leader| self.check_advised_stop(leader, machine_id));
+        self.kill_process(machine_id, false, restart_after);
+    }
+
+    /// Takes a last resort that concerns one member. All of those need a leader.
+    fn repair_member(
+        &mut self,
+        operator: &mut Operator,
+        poll: &Poll,
+        machine_id: NodeId,
+        last_resort: &LastResort,
+    ) -> bool {
+        let Some(leader) = poll.leader().filter(|leader| self.node_at(*leader).is_some()) else { return false };
+        match (last_resort, poll.report_of(machine_id)) {
+            (LastResort::Rejoin | LastResort::StopAndRejoin | LastResort::JoinOtherCluster, _) => {
+                self.begin_join(operator, leader, machine_id)
+            }
+            (LastResort::EmptyDifferingMember, Some(report)) if report.status.cluster != self.cluster_at(leader) => {
+                self.begin_join(operator, leader, machine_id)
+            }
+            (LastResort::ReplaceVoter, Some(report)) => {
+                let edit = Edit { replace: NodeSet::only(report.status.node), ..Edit::default() };
+                self.edit_members(leader, &edit, &format!("replace the disk of {machine_id}"))
+            }
+            _ => false,
+        }
+    }
+
+    fn begin_join(&mut self, operator: &mut Operator, leader: NodeId, machine_id: NodeId) -> bool {
+        // Any other machine is left as it is, so the cluster has to cope with a stray process there.
+        let membership = self.node_at(leader).expect("a leader runs").membership();
+        let is_wanted = self.initial_machines().contains(machine_id) || member_id_at(&membership, machine_id).is_some();
+        let joins = operator.joins.entry((machine_id, self.cluster_at(leader))).or_default();
+        if !is_wanted || *joins == JOINS_MAX {
+            return false;
+        }
+        *joins += 1;
+        self.check_advised_stop(leader, machine_id);
+        operator.joining.insert(machine_id);
+        true
+    }
+
+    /// Lets the machines join that a remedy has named, and those of initial members that the cluster no longer lists.
+    fn add_missing_members(&mut self, operator: &mut Operator, poll: &Poll, leader: NodeId) {
+        let Some(membership) = self.node_at(leader).map(|node| node.membership()) else { return };
+        for machine_id in self.initial_machines().difference(operator.joining).iter() {
+            let is_learner = poll.report_of(machine_id).is_some_and(|report| {
+                report.status.cluster == self.cluster_at(leader) && report.status.role == ReportedRole::Learner
+            });
             let is_reserved = membership
                 .reservations
                 .values()
                 .any(|reservation| machine_at(&reservation.addresses) == Some(machine_id));
-            let task = ("join", machine_id, operator.chosen_cluster);
-            if operator.applied_procedures.contains(&task) {
-                // The reservation may have promoted the machine's former disk just before it was wiped.
-                if voter.is_some() && !votes && !replaces {
-                    let edit = Edit { replace: NodeSet::only(reports[&machine_id].status.node), ..Edit::default() };
-                    self.edit_members(leader, &edit, &format!("replace the disk of {machine_id}"));
-                }
-                // In the same case, a machine that has not joined yet cannot join at all, because its reservation is
-                // used up. So the operator starts over, and removes that voter first.
-                let has_voter = member_id_at(&membership, machine_id).is_some();
-                if has_voter && !replaces && !reports.contains_key(&machine_id) {
-                    operator.applied_procedures.remove(&task);
-                }
-                continue;
-            } else if !replaces && !is_reserved {
-                self.prepare_for_new_member(leader, machine_id, true);
-                continue;
+            let is_starting = is_reserved && self.has_process(machine_id) && poll.report_of(machine_id).is_none();
+            if member_id_at(&membership, machine_id).is_none() && !is_learner && !is_starting {
+                self.begin_join(operator, leader, machine_id);
             }
-            operator.applied_procedures.insert(task);
-            self.trace_operator(format!("lets {machine_id} join the cluster of {leader}"));
-            let quarantine = reports.get(&machine_id).and_then(|report| report.quarantine.as_ref());
-            if replaces || !matches!(quarantine, Some(Quarantine::ClusterConflict(_))) {
-                self.wipe_directory(machine_id);
-            }
-            let mode = if replaces { Mode::Auto } else { Mode::Existing };
-            self.start_with_command(
-                machine_id,
-                CommandLine { members: NodeSet::only(leader), ..CommandLine::of(mode) },
-            );
         }
-        is_done
-    }
-
-    /// The operator may keep a cluster that the plan has abandoned. A machine that has joined it then rightly yields
-    /// to a member of the original cluster that is still running, and has to join again.
-    fn let_yielded_members_join_again(&self, operator: &mut Operator, reports: &Reports) {
-        let cluster = operator.chosen_cluster;
-        if !self.is_abandoned(cluster) {
-            return;
-        }
-        for (&machine_id, report) in reports {
-            let has_yielded =
-                report.status.cluster == cluster && matches!(report.quarantine, Some(Quarantine::TakenOver(_)));
-            if has_yielded && operator.applied_procedures.insert(("join again", machine_id, cluster)) {
-                operator.applied_procedures.remove(&("join", machine_id, cluster));
+        for machine_id in operator.joining.without(leader).iter() {
+            if self.continue_join(leader, machine_id) {
+                operator.joining = operator.joining.without(machine_id);
             }
         }
     }
 
-    pub(super) fn resolve_leader(&self) -> Option<NodeId> {
-        let leaders = self.processes.iter().filter(|process| process.led_view.is_some());
-        leaders.max_by_key(|process| process.node.as_ref().map(|node| node.status().revision)).map(|process| process.id)
-    }
-
-    /// Prepares for a new member on a machine: requests the removal of the voter at that address, or a reservation if
-    /// there is no such voter. `promotes` is false for a member that should stay a learner. Returns whether a change
-    /// was requested.
-    pub(super) fn prepare_for_new_member(&mut self, leader: NodeId, machine_id: NodeId, promotes: bool) -> bool {
-        let membership = self.node_at(leader).expect("a leader runs").membership();
-        let is_free = |id: &NodeId| !membership.voters.contains_key(id) && !membership.reservations.contains_key(id);
-        let free_id = (machine_id.0..).map(NodeId).find(is_free).expect("there are more ids than machines");
-        let reservation = Reservation { addresses: addresses_of(machine_id), promotes, role: ConfiguredRole::Voter };
-        let (edit, text) = match member_id_at(&membership, machine_id) {
-            Some(id) => (Edit { remove: NodeSet::only(id), ..Edit::default() }, "remove the member"),
-            None => (Edit { reserve: [(free_id, reservation)].into(), ..Edit::default() }, "expect a member"),
-        };
-        self.edit_members(leader, &edit, &format!("{text} at {machine_id}"))
-    }
-
-    fn edit_members(&mut self, leader: NodeId, edit: &Edit, text: &str) -> bool {
-        let Some(Ok(Some(change))) = self.node_at(leader).map(|node| node.membership().edited(edit)) else {
-            return false;
-        };
-        self.record_removals(leader, edit);
-        self.trace_machine(leader, "members", || format!("is asked to {text}"));
-        self.submit_fleet_request(
-            leader,
-            ConnectionId(0),
-            Admin::ChangeMembers { change: Box::new(change), force: true },
-        );
-        true
-    }
-
-    pub(super) fn lift_quarantine(&mut self, machine_id: NodeId) -> bool {
-        let Some(metadata) =
-            self.directory(machine_id).metadata.as_mut().filter(|metadata| metadata.quarantine.is_some())
-        else {
-            return false;
-        };
-        let quarantine = metadata.quarantine.clone();
-        metadata.resume();
-        if let Some(Quarantine::TakenOver(other)) = quarantine {
-            self.record_abandonment(machine_id, other.cluster);
-        }
-        self.trace_machine(machine_id, "resumes", || "is told to leave its quarantine".into());
-        self.with_gate(machine_id, |gate, _| gate.metadata.resume());
-        true
-    }
-
-    /// Tries to get a leader when there has been none for `LEADER_TIMEOUT`.
-    fn recover_cluster(&mut self, operator: &mut Operator, reports: &Reports) {
-        // A member that is started on a sealed disk tells the operator to repeat the takeover.
-        if let Some(machine_id) = self.machine_ids().find(|machine_id| {
-            self.machine(*machine_id).image.address == *machine_id
-                && self.is_sealed(*machine_id)
-                && operator.applied_procedures.insert(("repeat", *machine_id, None))
-        }) {
-            self.trace_operator(format!("repeats the takeover on {machine_id}"));
-            return self.run_takeover_command(machine_id);
-        }
-        let served =
-            reports.iter().filter(|(_, report)| report.status.view > View::ZERO && report.status.last_index.0 > 0);
-        let Some((&freshest, report)) =
-            served.max_by_key(|(_, report)| (report.status.revision, report.status.last_index))
-        else {
-            return self.bootstrap_again(operator, reports);
-        };
-        let cluster = report.status.cluster;
-        let mut has_lifted = false;
-        for (&machine_id, report) in reports {
-            if report.status.cluster != cluster {
-                self.trace_operator(format!("switches off {machine_id}, which is not in the cluster of {freshest}"));
-                self.kill_process(machine_id, false, None);
-            } else if report.quarantine.is_some() && operator.applied_procedures.insert(("resume", machine_id, cluster))
-            {
-                has_lifted |= self.lift_quarantine(machine_id);
-            }
-        }
-        if !has_lifted && operator.applied_procedures.insert(("take over", freshest, cluster)) {
-            self.trace_operator(format!(
-                "finds no leader, and takes over on {freshest}, which has the most recent data"
-            ));
-            self.run_takeover_command(freshest);
-        }
-    }
-
-    /// Wipes all initial members and bootstraps a new cluster, unless the current bootstrap can still succeed.
-    fn bootstrap_again(&mut self, operator: &mut Operator, reports: &Reports) {
-        let is_emptied = |id: &NodeId| {
-            let is_rejected = |report: &Report| {
-                report.quarantine.is_none() && matches!(report.rejection, Some((_, LinkRejection::Disk)))
-            };
-            reports.values().any(|report| report.status.node == *id && is_rejected(report))
-        };
-        let will_begin = reports.values().any(|report| {
-            let Report { status, rejection, .. } = report;
-            let configuration = report.spec.clone().and_then(|spec| Configuration::new(spec).ok());
-            let reachable = status.reachable.iter().copied().collect();
-            status.cluster.is_some()
-                && rejection.is_none()
-                && status.role == ReportedRole::Bootstrapping
-                && configuration.is_some_and(|configuration| configuration.quorums().has_both_quorums(reachable))
-                && status.members.iter().all(|id| status.reachable.contains(id) || is_emptied(id))
+    /// Takes one of the last resorts for a cluster without a leader. Returns false if none is offered.
+    fn recover_cluster(&mut self, operator: &mut Operator, poll: &Poll, problems: &[Problem]) -> bool {
+        // `ios doctor` lists the last resorts of the whole cluster after those of the members.
+        let mut problems = Vec::from_iter(problems);
+        problems.sort_by_key(|problem| {
+            let revision = poll
+                .subject_of(problem)
+                .map(|machine| machine.response.as_ref().ok().map(|report| report.status.revision));
+            std::cmp::Reverse(revision)
         });
-        if will_begin || !operator.applied_procedures.insert(("begin again", NodeId(0), None)) {
-            return;
+        problems.iter().any(|problem| {
+            let machine_id = poll.subject_of(problem).map(|machine| machine.id);
+            problem.remedy.last_resorts.iter().any(|last_resort| match (last_resort, machine_id) {
+                (LastResort::Resume, Some(machine_id)) => self.resume_cluster(operator, poll, &problems, machine_id),
+                (LastResort::ContinueRecovery, Some(machine_id)) => self.take_over(operator, machine_id),
+                (LastResort::TakeOver { survivor }, _) => self.take_over(operator, poll.machines[*survivor].id),
+                // Combining disks is not simulated here. A takeover on the best of them forms the same kind of cluster.
+                (
+                    LastResort::ChooseFork
+                    | LastResort::CombineDisks { .. }
+                    | LastResort::Rebuild
+                    | LastResort::RebuildUnfinishedCluster,
+                    _,
+                ) => match most_recent_member(poll) {
+                    Some(machine_id) => self.take_over(operator, machine_id),
+                    None => self.start_over_once(operator),
+                },
+                (LastResort::StartOver | LastResort::RestoreBackup, _) => self.start_over_once(operator),
+                _ => false,
+            })
+        })
+    }
+
+    fn take_over(&mut self, operator: &mut Operator, machine_id: NodeId) -> bool {
+        let is_first = operator.applied.insert(("take over", machine_id, self.cluster_of_directory(machine_id)));
+        if is_first {
+            self.trace_operator(format!("finds no leader, and takes over on {machine_id}"));
+            self.run_takeover_command(machine_id);
         }
-        self.trace_operator("finds no data, and creates a new cluster with another token".into());
-        let members: NodeSet = self.scenario.cluster.initial_members().into_iter().collect();
-        for machine_id in members.iter() {
-            self.wipe_directory(machine_id);
-            self.start_with_command(
-                machine_id,
-                CommandLine { members, token: Some(NEW_TOKEN), ..CommandLine::of(Mode::New) },
-            );
+        is_first
+    }
+
+    fn start_over_once(&mut self, operator: &mut Operator) -> bool {
+        let is_first = operator.applied.insert(("start over", NodeId(0), None));
+        if is_first {
+            operator.joining = NodeSet::EMPTY;
+            self.start_over();
+        }
+        is_first
+    }
+
+    /// Keeps the cluster of the member on `chosen`: stops the cluster that has put it in quarantine, and resumes all
+    /// its members for which that is offered.
+    fn resume_cluster(&mut self, operator: &mut Operator, poll: &Poll, problems: &[&Problem], chosen: NodeId) -> bool {
+        let cluster = self.cluster_at(chosen);
+        if !operator.applied.insert(("resume", chosen, cluster)) {
+            return false;
+        }
+        let offers = problems.iter().filter(|problem| problem.remedy.last_resorts.contains(&LastResort::Resume));
+        let machines = offers.filter_map(|problem| poll.subject_of(problem)).map(|machine| machine.id);
+        let resumed: NodeSet = machines.filter(|machine_id| self.cluster_at(*machine_id) == cluster).collect();
+        for machine_id in resumed.iter() {
+            if let Some(Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) =
+                poll.report_of(machine_id).and_then(|report| report.quarantine.as_ref())
+            {
+                self.stop_abandoned_cluster(operator, other.cluster);
+            }
+            self.lift_quarantine(machine_id);
+        }
+        true
+    }
+
+    fn stop_abandoned_cluster(&mut self, operator: &mut Operator, cluster: Option<ClusterId>) {
+        for machine_id in self.machine_ids() {
+            if cluster.is_some() && self.cluster_at(machine_id) == cluster {
+                self.trace_operator(format!("switches off {machine_id}, whose cluster it abandons"));
+                self.kill_process(machine_id, false, None);
+                if self.initial_machines().contains(machine_id) {
+                    operator.joining.insert(machine_id);
+                }
+            }
         }
     }
 }
 
-/// Whether a peer rejects this member as an earlier start of its disk. A running member does not act on that if the
-/// peer has restarted, because the peer may be a clone. So the operator has to restart the member.
-fn is_superseded(report: &Report) -> bool {
-    report.quarantine.is_none()
-        && matches!(report.rejection, Some((_, LinkRejection::Incarnation | LinkRejection::OldCopy)))
+/// Whether the problem for which `step` is advised may end by itself. A quarantine or a fork does not.
+fn may_pass(step: &Step) -> bool {
+    !matches!(
+        step,
+        Step::UseOriginalDirectory
+            | Step::KeepDirectory
+            | Step::FindOriginalDisk
+            | Step::RedirectClients
+            | Step::ChooseCluster
+            | Step::StopForkedMembers
+            | Step::PutDirectoryBack
+            | Step::KeepSealedDirectory
+    )
 }
 
-/// Only a voter can make a member retire its disk, so a reader's rejection lasts until the operator acts.
-fn is_old_copy_for_reader(report: &Report) -> bool {
-    let is_reader = |peer| report.spec.as_ref().is_some_and(|spec| spec.role(peer) == ConfiguredRole::Reader);
-    is_superseded(report) && report.rejection.is_some_and(|(peer, _)| is_reader(peer))
+/// The machine with the most recent data, among the members of the examined cluster that have ever served.
+fn most_recent_member(poll: &Poll) -> Option<NodeId> {
+    let statuses =
+        poll.machines.iter().filter_map(|machine| Some((machine.id, &machine.response.as_ref().ok()?.status)));
+    let cluster = newest_report(poll.reports())?.status.cluster;
+    let served =
+        statuses.filter(|(_, status)| status.cluster == cluster && status.view > View::ZERO && status.last_index.0 > 0);
+    served.max_by_key(|(_, status)| (status.revision, status.last_index)).map(|(machine_id, _)| machine_id)
 }
 
-fn member_id_at(membership: &Membership, machine_id: NodeId) -> Option<NodeId> {
-    membership.voters.iter().find(|(_, disk)| machine_at(&disk.addresses) == Some(machine_id)).map(|(id, _)| *id)
+fn describe_failure(poll: &Poll, problems: &[Problem]) -> String {
+    let describe = |problem: &Problem| {
+        let subject = poll.subject_of(problem).map_or("the cluster".to_owned(), |machine| machine.id.to_string());
+        format!("{subject} has {} with the step {:?}", problem.name, problem.remedy.step)
+    };
+    match problems {
+        [] => "service is not restored, although the diagnosis finds no problem".to_owned(),
+        _ => {
+            format!("the advice does not restore service: {}", Vec::from_iter(problems.iter().map(describe)).join(", "))
+        }
+    }
 }
