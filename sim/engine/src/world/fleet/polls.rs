@@ -106,6 +106,13 @@ impl World {
             machine.member_id = addresses.iter().find(|(_, address)| **address == machine.endpoint).map(|(id, _)| *id);
         }
         machines.retain(|machine| machine.member_id.is_some() || addresses.is_empty());
+        // As in `ios doctor`, the other addresses of a member that has responded are dropped.
+        let responders = machines.iter().filter_map(|machine| machine.response.as_ref().ok());
+        let own_cluster = newest_report(responders.clone()).map(|report| report.status.cluster);
+        let responders = responders.filter(|report| Some(report.status.cluster) == own_cluster);
+        let responded: NodeSet = responders.map(|report| report.status.node).collect();
+        machines
+            .retain(|machine| machine.response.is_ok() || machine.member_id.is_none_or(|id| !responded.contains(id)));
         let observer = match position {
             Position::Console(machine_id) => self.node_at(machine_id).map(|node| node.id()),
             _ => None,
