@@ -135,7 +135,8 @@ fn newest_in<'a>(reports: impl Iterator<Item = &'a Report>) -> Option<&'a Report
 
 /// The cluster with the most members. A member that has yielded to a takeover counts for the cluster that has replaced
 /// its own, and other members in quarantine do not count. If that cluster has a leader, it wins whatever its size. In a
-/// tie, a cluster with a leader wins, and then the one that appears first.
+/// tie, a cluster with a leader wins. Among clusters without one, the highest revision wins, because a successor's
+/// revisions are above those of the cluster that it has replaced. Otherwise the one that appears first wins.
 fn main_cluster<'a>(reports: impl Iterator<Item = &'a Report> + Clone) -> Option<ClusterId> {
     let active = reports.clone().filter(|report| report.status.role != ReportedRole::Quarantined);
     let counts_for = |report: &Report| match &report.quarantine {
@@ -147,7 +148,8 @@ fn main_cluster<'a>(reports: impl Iterator<Item = &'a Report> + Clone) -> Option
         let members = reports.clone().filter(|report| counts_for(report) == Some(*cluster));
         let has_leader = leader_of(active.clone(), *cluster).is_some();
         let has_taken_over = members.clone().any(|report| report.quarantine.is_some());
-        (has_leader && has_taken_over, members.count(), has_leader)
+        let revision = members.clone().map(|report| report.status.revision).max().filter(|_| !has_leader);
+        (has_leader && has_taken_over, members.count(), has_leader, revision)
     };
     let clusters: Vec<ClusterId> = active.clone().filter_map(|report| report.status.cluster).collect();
     clusters.into_iter().rev().max_by_key(rank)
