@@ -135,7 +135,7 @@ fn quota(_: &Subject<'_>) -> Remedy {
 fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let Subject { observations, member, status, .. } = subject;
     let report = observations.newest_report().filter(|report| report.quarantine.is_none())?;
-    if report.status.cluster.is_none() || !observations.is_stranger(subject.report) {
+    if report.status.cluster.is_none() || !observations.is_outside_cluster(subject.report) {
         return None;
     }
     let other =

@@ -44,7 +44,8 @@ pub(super) fn bootstrapping(subject: &Subject<'_>) -> Remedy {
     remedy
 }
 
-/// Whether no member has ever served, and some of them treat each other as strangers, or wait for different peers.
+/// Whether no member has ever served, and some of them reject each other as members of another cluster, or wait for
+/// different peers.
 pub(super) fn is_bootstrap_disputed(observations: &Observations<'_>) -> bool {
     let is_disputed = |report: &Report| {
         report.rejection.is_some()

@@ -308,7 +308,7 @@ impl<'a> Observations<'a> {
 
     /// Whether `report` is from a member that will never belong to the examined cluster with its present directory. A
     /// member without a cluster may still learn of the bootstrap, unless the cluster has begun without it.
-    pub(super) fn is_stranger(&self, report: &Report) -> bool {
+    pub(super) fn is_outside_cluster(&self, report: &Report) -> bool {
         let cluster = self.cluster();
         if report.status.cluster.is_some() || cluster.is_none() {
             return report.status.cluster != cluster;

@@ -102,7 +102,9 @@ pub(super) fn lost_quorum(observations: &Observations<'_>) -> Option<Problem> {
     };
     let lost = members_where(&|member| {
         member.lacks_data()
-            || member.report().is_some_and(|report| !takes_part(&report.status) || observations.is_stranger(report))
+            || member
+                .report()
+                .is_some_and(|report| !takes_part(&report.status) || observations.is_outside_cluster(report))
     });
     let sealed = members_where(&|member| member.directory() == Some(DirectoryState::Sealed));
     if observations.reports().next().is_none() && sealed.is_empty() {
