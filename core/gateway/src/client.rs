@@ -92,6 +92,11 @@ impl CallError {
     }
 }
 
+/// Decodes one message of a reply.
+pub fn decode_reply<R: Message + Default>(message: Bytes) -> Result<R, CallError> {
+    R::decode(message).map_err(|error| CallError::new(Code::Internal, error))
+}
+
 fn noop_context() -> Context<'static> {
     Context::from_waker(Waker::noop())
 }
@@ -192,7 +197,7 @@ impl ClientCall {
     /// The next message of the reply, or `None` at its end.
     pub fn poll_next<R: Message + Default>(&mut self) -> Poll<Result<Option<R>, CallError>> {
         let message = std::task::ready!(self.poll_encoded())?;
-        Poll::Ready(message.map(R::decode).transpose().map_err(|error| CallError::new(Code::Internal, error)))
+        Poll::Ready(message.map(decode_reply).transpose())
     }
 
     /// Like [`ClientCall::poll_next`], but leaves the message encoded.

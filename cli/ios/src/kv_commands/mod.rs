@@ -30,9 +30,9 @@ use crate::{
     process::output::{format_cell, format_table, print_bytes, print_notice},
 };
 use arguments::{Delete, Etcd, KvCommand, List, Selection};
-use etcd::ExistingKeys;
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
 use iosdb_core::{LeaseId, Nanos, Revision};
+use iosdb_import::ExistingKeys;
 use iosdb_store::{
     Keys, Limits, Metadata, Operation, Part, Put, PutLease, Range, ReplySummary, Transaction,
     files::export::insert_bytes,

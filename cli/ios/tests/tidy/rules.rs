@@ -329,6 +329,7 @@ fn may_depend(from: &str, to: &str) -> bool {
         "iosdb-core" => &[],
         "iosdb-store" | "iosdb-typed" | "iosdb-net" => &["core"],
         "iosdb-checker" | "iosdb-gateway" => &["core", "store"],
+        "iosdb-import" => &["core", "store", "gateway"],
         "iosdb-engine-client" => &["core", "net"],
         "iosdb-client" => &["core", "store", "net", "engine-client"],
         "iosdb-server" => &["core", "store", "net", "gateway", "client"],

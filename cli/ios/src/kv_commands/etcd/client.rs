@@ -6,18 +6,18 @@ use crate::{
     kv_commands::arguments::Etcd,
 };
 use iosdb_client::driver::connect;
-use iosdb_core::{LeaseId, Nanos, Time};
+use iosdb_core::{Nanos, Time};
 use iosdb_gateway::{
-    client::{CallError, Client, ClientCall},
+    client::{CallError, Client, ClientCall, decode_reply},
     messages::{
         etcdserverpb::{
-            LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-            RangeResponse, SnapshotResponse, StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-            watch_request::RequestUnion,
+            LeaseLeasesResponse, RangeRequest, RangeResponse, SnapshotResponse, StatusResponse, WatchCreateRequest,
+            WatchRequest, WatchResponse, watch_request::RequestUnion,
         },
         mvccpb::KeyValue,
     },
 };
+use iosdb_import::{FIRST_KEY, Pager, count_request};
 use iosdb_net::{
     clock::{Clock, until},
     tls::client_config,
@@ -25,28 +25,14 @@ use iosdb_net::{
 use iosdb_store::Store;
 use prost::{Message, bytes::Bytes};
 use std::{
-    collections::BTreeSet,
     io::{ErrorKind, Read, Write},
     task::Poll,
 };
 
-/// The first possible key. As the end of a range, the same bytes mean that the range has no upper bound.
-pub const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
-/// Maximum number of keys in one reply.
-const PAGE_KEYS_MAX: i64 = 1000;
 /// Maximum number of concurrent calls.
 const CONCURRENT_CALLS_MAX: usize = 64;
 /// A server may take this long to prepare a snapshot.
 const SNAPSHOT_TIMEOUT: Nanos = Nanos::secs(300);
-
-/// How far an etcd cluster has got.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Position {
-    pub cluster: u64,
-    pub revision: i64,
-    /// The commit index of its Raft log.
-    pub log_index: u64,
-}
 
 pub struct EtcdClient {
     stream: Stream,
@@ -56,8 +42,7 @@ pub struct EtcdClient {
     timeout: Nanos,
     token: Option<String>,
     watch: Option<ClientCall>,
-    /// The size of the next page, in keys. It is halved when a reply is too large, and grows back afterwards.
-    page_keys: i64,
+    pager: Pager,
     read_buffer: Vec<u8>,
 }
 
@@ -101,7 +86,7 @@ impl EtcdClient {
             timeout,
             token: None,
             watch: None,
-            page_keys: PAGE_KEYS_MAX,
+            pager: Pager::default(),
             read_buffer: vec![0; 64 << 10],
         })
     }
@@ -125,21 +110,13 @@ impl EtcdClient {
         Ok(self.count(&FIRST_KEY, 0)?.header.unwrap_or_default().revision)
     }
 
-    pub fn position(&mut self) -> Result<Position, CallError> {
-        // A status is local to the member. The linearizable read before it makes the member catch up.
-        let header = self.count(&FIRST_KEY, 0)?.header.unwrap_or_default();
-        let status: StatusResponse = self.call("/etcdserverpb.Maintenance/Status", &())?;
-        Ok(Position { cluster: header.cluster_id, revision: header.revision, log_index: status.raft_index })
-    }
-
     /// Whether `key` existed at `revision`.
     pub fn had_key(&mut self, key: &Bytes, revision: i64) -> Result<bool, CallError> {
         Ok(self.count(key, revision)?.count > 0)
     }
 
     fn count(&mut self, key: &Bytes, revision: i64) -> Result<RangeResponse, CallError> {
-        let request = RangeRequest { key: key.clone(), revision, count_only: true, ..Default::default() };
-        self.call("/etcdserverpb.KV/Range", &request)
+        self.call("/etcdserverpb.KV/Range", &count_request(key, revision))
     }
 
     /// An upper bound on the size that the keys and leases would have in Ios. It is cheap, but it includes the history.
@@ -148,56 +125,23 @@ impl EtcdClient {
         let request = RangeRequest { key: FIRST_KEY, range_end: FIRST_KEY, count_only: true, ..Default::default() };
         let keys = self.call::<RangeResponse>("/etcdserverpb.KV/Range", &request)?.count.cast_unsigned();
         let overhead = keys.saturating_mul(Store::entry_bytes(0, true));
-        let lease_bytes = self.leases()?.len() as u64 * Store::LEASE_BYTES;
+        let leases = self.call::<LeaseLeasesResponse>("/etcdserverpb.Lease/LeaseLeases", &())?.leases;
+        let lease_bytes = leases.len() as u64 * Store::LEASE_BYTES;
         Ok(status.db_size.cast_unsigned().saturating_add(overhead).saturating_add(lease_bytes))
     }
 
     /// One page of keys at `revision`, starting at `from`. Also returns whether more keys follow.
     pub fn read_page(&mut self, from: &Bytes, revision: i64) -> Result<(Vec<KeyValue>, bool), CallError> {
         loop {
-            let limit = self.page_keys;
-            let request =
-                RangeRequest { key: from.clone(), range_end: FIRST_KEY, limit, revision, ..Default::default() };
-            match self.call::<RangeResponse>("/etcdserverpb.KV/Range", &request) {
-                Err(error) if error.is_too_long() && limit > 1 => self.page_keys = limit / 2,
-                response => {
-                    self.page_keys = PAGE_KEYS_MAX.min(limit * 2);
-                    return response.map(|response| (response.kvs, response.more));
-                }
+            let result = self.call::<RangeResponse>("/etcdserverpb.KV/Range", &self.pager.request(from, revision));
+            if !self.pager.shrink_after(result.as_ref().err()) {
+                return result.map(|response| (response.kvs, response.more));
             }
         }
     }
 
-    pub fn leases(&mut self) -> Result<BTreeSet<LeaseId>, CallError> {
-        let response: LeaseLeasesResponse = self.call("/etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest {})?;
-        Ok(response.leases.iter().map(|lease| LeaseId(lease.id as u64)).collect())
-    }
-
-    /// The TTLs with which the given leases were granted. Expired leases are left out.
-    pub fn granted_ttls(&mut self, leases: &[LeaseId]) -> Result<Vec<(LeaseId, Nanos)>, CallError> {
-        let mut ttls = Vec::new();
-        for chunk in leases.chunks(CONCURRENT_CALLS_MAX) {
-            let mut calls = Vec::new();
-            for lease in chunk {
-                let request = LeaseTimeToLiveRequest { id: lease.0 as i64, keys: false };
-                calls.push(self.open("/etcdserverpb.Lease/LeaseTimeToLive", &request)?);
-            }
-            for (lease, call) in chunk.iter().zip(calls) {
-                let response: LeaseTimeToLiveResponse = self.await_reply(call)?;
-                if response.ttl >= 0 {
-                    ttls.push((*lease, Nanos::secs(response.granted_ttl.max(1) as u64)));
-                }
-            }
-        }
-        Ok(ttls)
-    }
-
-    /// Calls the gRPC method `path` once per request, with several calls in flight. Returns each call's result.
-    pub fn call_all<R: Message + Default>(
-        &mut self,
-        path: &str,
-        requests: &[impl Message],
-    ) -> Result<Vec<Result<R, CallError>>, CallError> {
+    /// Calls the gRPC method `path` once per encoded request, with several calls in flight. Returns each call's result.
+    pub fn call_encoded(&mut self, path: &str, requests: &[Bytes]) -> Result<Vec<Result<Bytes, CallError>>, CallError> {
         let mut results = Vec::new();
         for chunk in requests.chunks(CONCURRENT_CALLS_MAX) {
             let calls: Vec<ClientCall> =
@@ -214,9 +158,20 @@ impl EtcdClient {
         Ok(results)
     }
 
+    /// Like [`EtcdClient::call_encoded`], but encodes the requests and decodes the replies.
+    pub fn call_all<R: Message + Default>(
+        &mut self,
+        path: &str,
+        requests: &[impl Message],
+    ) -> Result<Vec<Result<R, CallError>>, CallError> {
+        let requests: Vec<Bytes> = requests.iter().map(|request| request.encode_to_vec().into()).collect();
+        let results = self.call_encoded(path, &requests)?;
+        Ok(results.into_iter().map(|result| result.and_then(decode_reply)).collect())
+    }
+
     /// Passes the bytes of a snapshot to `write`.
     pub fn snapshot<E: From<CallError>>(&mut self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        let mut call = self.open("/etcdserverpb.Maintenance/Snapshot", &())?;
+        let mut call = self.open("/etcdserverpb.Maintenance/Snapshot", &[])?;
         call.close();
         loop {
             let deadline = self.now() + SNAPSHOT_TIMEOUT;
@@ -235,7 +190,7 @@ impl EtcdClient {
         let range_end = FIRST_KEY;
         let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        self.watch = Some(self.open("/etcdserverpb.Watch/Watch", &request)?);
+        self.watch = Some(self.open("/etcdserverpb.Watch/Watch", &request.encode_to_vec())?);
         Ok(())
     }
 
@@ -264,18 +219,18 @@ impl EtcdClient {
 
     /// Calls a unary method.
     pub fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> Result<R, CallError> {
-        let call = self.open(path, request)?;
-        self.await_reply(call)
+        let call = self.open(path, &request.encode_to_vec())?;
+        decode_reply(self.await_reply(call)?)
     }
 
     /// Opens a call and sends one message on it. The header `hasleader` makes an etcd member reject the call if that
     /// member knows no leader.
-    fn open(&mut self, path: &str, request: &impl Message) -> Result<ClientCall, CallError> {
+    fn open(&mut self, path: &str, request: &[u8]) -> Result<ClientCall, CallError> {
         loop {
             let mut headers = vec![("hasleader", "true")];
             headers.extend(self.token.as_deref().map(|token| ("token", token)));
             if let Some(mut call) = self.client.open(path, &headers)? {
-                call.send(request);
+                call.send_encoded(request);
                 return Ok(call);
             }
             self.receive_or_time_out()?;
@@ -283,11 +238,11 @@ impl EtcdClient {
     }
 
     /// Waits for the single reply of a unary call.
-    fn await_reply<R: Message + Default>(&mut self, mut call: ClientCall) -> Result<R, CallError> {
+    fn await_reply(&mut self, mut call: ClientCall) -> Result<Bytes, CallError> {
         call.close();
         let mut reply = None;
         loop {
-            match call.poll_next()? {
+            match call.poll_encoded()? {
                 Poll::Ready(Some(message)) => reply = Some(message),
                 Poll::Ready(None) => {
                     return reply.ok_or_else(|| CallError::unavailable("a call was closed without a response"));

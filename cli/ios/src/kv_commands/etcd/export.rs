@@ -6,11 +6,7 @@
 //! The command never overwrites what a client has written to etcd after the command began. It stops if it reads such a
 //! key, and each write has the condition that its key is as it was read.
 
-use super::{
-    COMPARISONS_MAX, CopyError, QUIET_PERIOD, abbreviated_key,
-    client::{EtcdClient, FIRST_KEY},
-    connector, key_after,
-};
+use super::{CopyError, abbreviated_key, client::EtcdClient, connector};
 use crate::{
     exit::{CommandError, Exit},
     kv_commands::{arguments::Etcd, dump::ttl_of},
@@ -28,6 +24,7 @@ use iosdb_gateway::messages::{
     },
     mvccpb::KeyValue,
 };
+use iosdb_import::{COMPARISONS_MAX, FIRST_KEY, QUIET_PERIOD, key_after};
 use iosdb_store::Part;
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};

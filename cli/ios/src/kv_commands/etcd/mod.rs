@@ -7,16 +7,14 @@ mod snapshot;
 
 pub use client::{EtcdClient, load_tls};
 pub use export::export;
-pub use import::{ExistingKeys, import};
+pub use import::import;
 
 use super::arguments::Etcd;
 use crate::{
     exit::{CommandError, Exit},
     options::{Global, login::read_line},
 };
-use bytes::Bytes;
 use iosdb_client::StoreError;
-use iosdb_core::Nanos;
 use iosdb_gateway::{
     Code,
     client::CallError,
@@ -24,19 +22,9 @@ use iosdb_gateway::{
     messages::etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
 };
 
-/// How long the source must receive no writes before a copy is final.
-const QUIET_PERIOD: Nanos = Nanos::secs(1);
-/// The maximum number of comparisons of the two stores before a command gives up. Each copy is one comparison. In an
-/// import, the limit applies separately to the initial copy and to the cutover, which begins with Ctrl-C.
-const COMPARISONS_MAX: usize = 5;
-
-/// Why copying or following has failed.
+/// Why an import or an export has failed.
 enum CopyError {
-    /// The copy is stale: etcd has compacted a revision that the import needs, or a lease has expired in Ios but not in
-    /// etcd. Copying again repairs this.
-    Stale,
-    /// A server is unreachable. A retry may succeed.
-    Unreachable(CommandError),
+    Etcd(CallError),
     /// Going on could destroy data, and so could repeating the command.
     Conflict(CommandError),
     Fatal(CommandError),
@@ -44,31 +32,28 @@ enum CopyError {
 
 impl From<CallError> for CopyError {
     fn from(error: CallError) -> Self {
-        match error {
-            _ if error.is_compacted() => CopyError::Stale,
-            _ if error.is_denial() => {
-                let message = format!("etcd: {error}; log in with --etcd-user, as a user with the role root");
-                CopyError::Fatal(CommandError::new(Exit::NotDone, message))
-            }
-            _ => CopyError::Unreachable(CommandError::new(Exit::Unreachable, format!("etcd: {error}"))),
-        }
+        CopyError::Etcd(error)
     }
 }
 
 impl From<StoreError> for CopyError {
     fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::Refused(_) | StoreError::Invalid(_) | StoreError::UnexpectedReply => Self::Fatal(error.into()),
-            _ => Self::Unreachable(error.into()),
-        }
+        CopyError::Fatal(error.into())
     }
 }
 
 impl CopyError {
     fn into_command_error(self) -> CommandError {
         match self {
-            CopyError::Stale => CommandError::new(Exit::NotDone, "etcd compacts revisions faster than they are copied"),
-            CopyError::Unreachable(error) | CopyError::Conflict(error) | CopyError::Fatal(error) => error,
+            CopyError::Etcd(error) if error.is_compacted() => {
+                CommandError::new(Exit::NotDone, "etcd compacts revisions faster than they are copied")
+            }
+            CopyError::Etcd(error) if error.is_denial() => {
+                let message = format!("etcd: {error}; log in with --etcd-user, as a user with the role root");
+                CommandError::new(Exit::NotDone, message)
+            }
+            CopyError::Etcd(error) => CommandError::new(Exit::Unreachable, format!("etcd: {error}")),
+            CopyError::Conflict(error) | CopyError::Fatal(error) => error,
         }
     }
 
@@ -110,11 +95,6 @@ fn connector(
 pub fn measure(global: &Global, url: &str, options: &Etcd) -> Result<Inventory, CommandError> {
     let mut etcd = connector(global, url, options)?().map_err(CopyError::into_command_error)?;
     snapshot::read_snapshot(&mut etcd, Database::inventory).map_err(CopyError::into_command_error)
-}
-
-/// The smallest possible key after `key`.
-fn key_after(key: &[u8]) -> Bytes {
-    [key, b"\0"].concat().into()
 }
 
 fn abbreviated_key(key: &[u8]) -> String {

@@ -1,70 +1,33 @@
-//! The reasons for which an import stops to protect data.
+//! The messages of an import that has stopped to protect data.
 
 use crate::kv_commands::etcd::abbreviated_key;
-use bytes::Bytes;
-use iosdb_client::PastChange;
-use iosdb_core::LeaseId;
+use iosdb_import::Conflict;
 use std::fmt;
-
-#[derive(PartialEq, Eq, Debug)]
-pub enum Conflict {
-    /// Another client has made this change in Ios.
-    OtherWriter(Box<PastChange>),
-    /// Ios has keys, and no import has left a trace in it.
-    NoPreviousRun,
-    /// A lease of etcd has the same id as a lease that another client was granted in Ios.
-    OtherLease {
-        lease: LeaseId,
-        author: String,
-    },
-    /// Users or roles have changed in Ios, and the import would overwrite those with these names.
-    UsersChanged {
-        names: Vec<String>,
-    },
-    OtherCluster {
-        from: u64,
-        to: u64,
-    },
-    RevisionFell {
-        store: &'static str,
-        from: u64,
-        to: u64,
-    },
-    LogIndexFell {
-        from: u64,
-        to: u64,
-    },
-    /// etcd claims that `key` has not changed since before it was copied, but the stores differ.
-    OtherValue {
-        key: Bytes,
-    },
-    /// Ios has `key`, and nothing shows that this etcd ever had it.
-    UnknownKey {
-        key: Bytes,
-    },
-}
 
 const REPLACED_ETCD_HINT: &str = "etcd may have been emptied, restored or replaced, so the keys in Ios are kept. \
     Check that the address belongs to the right etcd. To replace the keys in Ios anyway";
 
-impl fmt::Display for Conflict {
+/// Words a conflict for the operator.
+pub struct Explanation<'c>(pub &'c Conflict);
+
+impl fmt::Display for Explanation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the import has stopped, because ")?;
-        match self {
+        match self.0 {
             Conflict::NoPreviousRun => write!(
                 f,
                 "Ios has keys that no earlier import is known to have written, so they are kept. If your applications \
                  have switched to Ios, do not import again. To replace those keys anyway"
             ),
-            Conflict::OtherWriter(past) => write!(
+            Conflict::OtherWriter(change) => write!(
                 f,
                 "another client has written to Ios: {} {} {:?} at revision {}. The changes of other clients are kept, \
                  and Ios may lack the latest changes of etcd. If your applications have switched to Ios, do not import \
                  again. Otherwise, stop that client. To discard what it wrote",
-                past.author,
-                if past.change.value.is_some() { "wrote" } else { "deleted" },
-                abbreviated_key(&past.change.key),
-                past.change.revision
+                change.author,
+                if change.is_deletion { "deleted" } else { "wrote" },
+                abbreviated_key(&change.key),
+                change.revision
             ),
             Conflict::OtherLease { lease, author } => {
                 return write!(

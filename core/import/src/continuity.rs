@@ -4,12 +4,33 @@
 //! loss, because etcd derives it from its flags. A fallen revision or Raft index does, but only until the new etcd has
 //! passed the old numbers. So before the import repairs any difference, it also looks for [`Evidence`] in the keys.
 
-use super::{Conflict, Position, copy::Versions};
+use crate::conflict::Conflict;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use iosdb_core::LeaseId;
+use iosdb_gateway::messages::mvccpb::KeyValue;
 
 /// How many of the keys that a copy would delete are looked up in etcd's history.
 const LOOKUPS_MAX: usize = 64;
+
+/// How far an etcd cluster has got.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Position {
+    pub cluster: u64,
+    pub revision: i64,
+    /// The commit index of its Raft log.
+    pub log_index: u64,
+}
+
+/// The value and the lease of a key, or `None` if the key does not exist.
+pub type KeyState = Option<(Bytes, LeaseId)>;
+
+/// A key that at least one of the stores has.
+#[derive(Default)]
+pub struct Versions {
+    pub in_etcd: Option<KeyValue>,
+    pub in_ios: KeyState,
+}
 
 /// A revision of etcd that has been copied.
 #[derive(Clone, Debug)]
@@ -103,7 +124,6 @@ impl<'b> Evidence<'b> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_gateway::messages::mvccpb::KeyValue;
 
     /// A key with its value and `mod_revision` in etcd, and its value in Ios.
     type Row = (&'static str, Option<(&'static str, i64)>, Option<&'static str>);

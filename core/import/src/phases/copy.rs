@@ -1,22 +1,21 @@
 //! Copies the keys of etcd, and follows their changes.
 
-use super::{
-    CopyError, Import,
-    continuity::{Baseline, Evidence, Extent},
-    target::{BATCH_BYTES, BATCH_WRITES_MAX, Write, write_bytes},
+use super::Importer;
+use crate::{
+    continuity::{Baseline, Evidence, Extent, KeyState, Versions},
+    error::Error,
+    paging::{FIRST_KEY, key_after},
+    target::{Write, write_bytes},
 };
-use crate::kv_commands::etcd::{client::FIRST_KEY, key_after};
+use alloc::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    vec::Vec,
+};
 use bytes::Bytes;
 use iosdb_core::LeaseId;
 use iosdb_gateway::messages::mvccpb::{Event, KeyValue, event::EventType};
 use iosdb_store::{Keys, Limits};
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::atomic::{AtomicBool, Ordering},
-};
 
-/// The value and the lease of a key after a change, or `None` if the key is deleted.
-pub type KeyState = Option<(Bytes, LeaseId)>;
 type Changes = BTreeMap<Bytes, KeyState>;
 
 /// The result of a copy.
@@ -28,76 +27,72 @@ pub struct CopySummary {
     pub changed_keys: u64,
 }
 
-/// A key that at least one of the stores has.
-#[derive(Default)]
-pub struct Versions {
-    pub in_etcd: Option<KeyValue>,
-    pub in_ios: KeyState,
-}
-
 impl Versions {
     fn wanted(&self) -> KeyState {
         self.in_etcd.as_ref().and_then(key_state)
     }
 }
 
-impl Import {
+impl Importer {
     /// Makes Ios equal to etcd as it is now.
-    pub(super) fn copy(&mut self) -> Result<CopySummary, CopyError> {
-        let revision = self.update_position()?;
-        let verified = self.baseline.clone().map(|baseline| self.verify(&baseline, revision)).transpose()?;
+    pub(super) async fn copy(&mut self) -> Result<CopySummary, Error> {
+        let revision = self.update_position().await?;
+        let verified = match self.baseline.clone() {
+            Some(baseline) => Some(self.verify(&baseline, revision).await?),
+            None => None,
+        };
         let summary = match verified {
             Some(summary) if summary.changed_keys == 0 => summary,
-            _ => self.compare_pages(revision, |import, mut page| {
-                page.retain(|_, versions| versions.in_ios != versions.wanted());
-                import.write(page.into_iter().map(|(key, versions)| (key, versions.wanted())).collect(), BATCH_BYTES)
-            })?,
+            _ => self.compare_pages(revision, Self::write_differences).await?,
         };
         self.baseline = Some(Baseline { revision, extent: Extent::Exact });
         Ok(summary)
     }
 
+    async fn write_differences(&mut self, mut page: BTreeMap<Bytes, Versions>) -> Result<(), Error> {
+        page.retain(|_, versions| versions.in_ios != versions.wanted());
+        let changes = page.into_iter().map(|(key, versions)| (key, versions.wanted())).collect();
+        self.write(changes, self.options.limits.batch_bytes).await
+    }
+
     /// Compares the stores without writing a key. Fails unless etcd at `revision` continues `baseline`.
-    pub(super) fn verify(&mut self, baseline: &Baseline, revision: i64) -> Result<CopySummary, CopyError> {
+    pub(super) async fn verify(&mut self, baseline: &Baseline, revision: i64) -> Result<CopySummary, Error> {
         let mut evidence = Evidence::new(baseline, self.has_reconnected);
-        let summary = self.compare_pages(revision, |_, page| {
+        let add_page = async |_: &mut Self, page: BTreeMap<Bytes, Versions>| {
             Ok(page.iter().try_for_each(|(key, versions)| evidence.add(key, versions))?)
-        })?;
-        let lookups = evidence.missing_keys().iter().map(|key| self.etcd.had_key(key, baseline.revision));
-        let had_keys = match lookups.collect::<Result<Vec<bool>, _>>() {
-            Err(error) if error.is_compacted() => None,
-            result => Some(result?),
         };
+        let summary = self.compare_pages(revision, add_page).await?;
+        let had_keys = self.etcd.had_keys(evidence.missing_keys(), baseline.revision).await?;
         evidence.verdict(had_keys.as_deref())?;
         self.has_reconnected = false;
         Ok(summary)
     }
 
     /// Reads Ios and this `revision` of etcd side by side, and passes each page of keys to `on_page`.
-    fn compare_pages(
+    async fn compare_pages(
         &mut self,
         revision: i64,
-        mut on_page: impl FnMut(&mut Self, BTreeMap<Bytes, Versions>) -> Result<(), CopyError>,
-    ) -> Result<CopySummary, CopyError> {
+        mut on_page: impl AsyncFnMut(&mut Self, BTreeMap<Bytes, Versions>) -> Result<(), Error>,
+    ) -> Result<CopySummary, Error> {
         let mut summary = CopySummary { revision, keys: 0, changed_keys: 0 };
         let mut in_etcd: VecDeque<KeyValue> = VecDeque::new();
         let mut from = FIRST_KEY;
         let mut more = true;
         loop {
-            self.poll()?;
+            self.poll().await?;
             if in_etcd.is_empty() && more {
-                let (page, is_truncated) = self.etcd.read_page(&from, revision)?;
+                let (page, is_truncated) = self.etcd.read_page(&from, revision).await?;
                 in_etcd = page.into();
                 more = is_truncated;
             }
             // The pages fetched from etcd so far cover all keys before `fetched_end`.
             let fetched_end = in_etcd.back().filter(|_| more).map(|last| key_after(&last.key));
             let keys = fetched_end.as_ref().map_or(Keys::From(&from), |end| Keys::Between(&from, end));
-            let in_ios = self.target.read_page(keys)?;
-            let end = in_ios.next.map(Bytes::from).or(fetched_end);
+            let in_ios = self.target.read_page(keys).await?;
+            let end = in_ios.next.or(fetched_end);
             let mut page = BTreeMap::<Bytes, Versions>::new();
-            for (key, value) in in_ios.entries {
-                page.entry(key.into()).or_default().in_ios = Some((value.bytes.into(), value.lease));
+            for entry in in_ios.entries {
+                page.entry(entry.key).or_default().in_ios = Some((entry.value, entry.metadata.lease));
             }
             while let Some(entry) = in_etcd.pop_front_if(|entry| end.as_ref().is_none_or(|end| entry.key < *end)) {
                 summary.keys += 1;
@@ -106,7 +101,7 @@ impl Import {
             }
             summary.changed_keys +=
                 page.values().filter(|versions| versions.in_ios != versions.wanted()).count() as u64;
-            on_page(self, page)?;
+            on_page(self, page).await?;
             match end {
                 Some(end) => from = end,
                 None => return Ok(summary),
@@ -115,32 +110,35 @@ impl Import {
     }
 
     /// Watches etcd after `copied_revision`, and writes each change to Ios as it arrives.
-    pub(super) fn follow(&mut self, copied_revision: i64, is_interrupted: &AtomicBool) -> Result<(), CopyError> {
-        self.etcd.watch(copied_revision.saturating_add(1))?;
+    pub(super) async fn follow(&mut self, copied_revision: i64) -> Result<(), Error> {
+        self.etcd.watch(copied_revision.saturating_add(1)).await?;
         let mut events = Vec::new();
-        while !is_interrupted.load(Ordering::Relaxed) {
-            self.poll()?;
-            let Some(response) = self.etcd.next_watch_response(self.poll_at)? else { continue };
+        while !self.driver.is_cutover_requested() {
+            self.poll().await?;
+            let Some(response) = self.etcd.next_watch_response(self.poll_at).await? else { continue };
             events.extend(response.events);
             // If the response is a fragment, more events of its last revision may follow. So the events of that
             // revision are held back.
             let held_revision = events.last().filter(|_| response.fragment).map(revision_of);
             let complete_count = events.iter().take_while(|event| Some(revision_of(event)) != held_revision).count();
-            self.apply_events(events.drain(..complete_count).collect())?;
+            self.apply_events(events.drain(..complete_count).collect()).await?;
         }
         Ok(())
     }
 
     /// Writes watch events to Ios. Each revision of etcd is applied atomically, unless it is too large for one request.
-    fn apply_events(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
+    async fn apply_events(&mut self, events: Vec<Event>) -> Result<(), Error> {
         let mut changes = Changes::new();
         let mut bytes = 0;
+        let limits = self.options.limits;
         let request_bytes = Limits::default().request_bytes_max;
         for revision_events in events.chunk_by(|event, next| revision_of(event) == revision_of(next)) {
             let entries = || revision_events.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
             let revision_bytes: usize = entries().map(|(_, entry)| write_bytes(&entry.key, &entry.value)).sum();
-            if bytes + revision_bytes > BATCH_BYTES || changes.len() + revision_events.len() > BATCH_WRITES_MAX {
-                self.write(std::mem::take(&mut changes), request_bytes)?;
+            if bytes + revision_bytes > limits.batch_bytes
+                || changes.len() + revision_events.len() > limits.batch_writes
+            {
+                self.write(core::mem::take(&mut changes), request_bytes).await?;
                 bytes = 0;
             }
             bytes += revision_bytes;
@@ -149,7 +147,7 @@ impl Import {
                 (entry.key, state)
             }));
         }
-        self.write(changes, request_bytes)?;
+        self.write(changes, request_bytes).await?;
         if let Some(revision) = events.last().map(revision_of) {
             self.position.revision = self.position.revision.max(revision);
             self.baseline = Some(Baseline { revision, extent: Extent::Exact });
@@ -158,7 +156,7 @@ impl Import {
     }
 
     /// Writes changes in requests of at most `request_bytes`, after granting their leases.
-    fn write(&mut self, changes: Changes, request_bytes: usize) -> Result<(), CopyError> {
+    async fn write(&mut self, changes: Changes, request_bytes: usize) -> Result<(), Error> {
         if changes.is_empty() {
             return Ok(());
         }
@@ -166,7 +164,7 @@ impl Import {
             baseline.extent = Extent::AtLeast;
         }
         let referenced: BTreeSet<LeaseId> = changes.values().flatten().map(|(_, lease)| *lease).collect();
-        self.grant_missing_leases(referenced.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
+        self.grant_missing_leases(referenced.into_iter().filter(|lease| *lease != LeaseId::NONE).collect()).await?;
         let mut writes = Vec::new();
         for (key, state) in &changes {
             // If the lease has already expired in etcd, the key is written without a lease. etcd will send a delete
@@ -175,11 +173,11 @@ impl Import {
             let value = state.as_ref().map(|(value, _)| &value[..]);
             writes.push(Write { key, value, lease: lease.unwrap_or(LeaseId::NONE) });
         }
-        match self.target.write(&writes, request_bytes) {
+        match self.target.write(&writes, request_bytes).await {
             // A lease may have expired in Ios. The next poll finds out which.
-            Err(CopyError::Stale) => {
-                self.poll_at = self.etcd.now();
-                Err(CopyError::Stale)
+            Err(Error::Stale) => {
+                self.poll_at = self.driver.now();
+                Err(Error::Stale)
             }
             result => result,
         }

@@ -1,12 +1,9 @@
 //! Copies the users and roles of etcd. They are read from a snapshot, because etcd's API does not reveal password
 //! hashes.
 
-use super::{Conflict, CopyError, EtcdClient, snapshot::read_snapshot};
-use crate::{
-    exit::{CommandError, Exit},
-    process::output::print_notice,
-};
-use iosdb_client::{Store, StoreError};
+use crate::{conflict::Conflict, driver::Driver, error::Error, interface::Notice, ios::Ios, source::Source};
+use alloc::{string::String, vec::Vec};
+use bytes::Bytes;
 use iosdb_core::permissions::AuthStatus;
 use iosdb_gateway::{
     Code,
@@ -25,30 +22,35 @@ pub struct Users {
 
 /// Whether authentication is enabled, and etcd's auth revision, which changes whenever a user or a role does. Returns
 /// `None` for etcd 3.4, which does not report it.
-fn query_auth_version(etcd: &mut EtcdClient) -> Result<Option<(bool, u64)>, CopyError> {
-    match etcd.call::<AuthStatusResponse>("/etcdserverpb.Auth/AuthStatus", &()) {
+async fn query_auth_version(etcd: &Source) -> Result<Option<(bool, u64)>, Error> {
+    match etcd.call::<AuthStatusResponse>("/etcdserverpb.Auth/AuthStatus", &()).await {
         Ok(status) => Ok(Some((status.enabled, status.auth_revision))),
-        Err(error) if error.code == Code::Unimplemented => Ok(None),
-        Err(error) => Err(error.into()),
+        Err(Error::Etcd(error)) if error.code == Code::Unimplemented => Ok(None),
+        Err(error) => Err(error),
     }
 }
 
 impl Users {
-    pub fn new(store: &Store) -> Result<Self, CopyError> {
-        Ok(Self { access: AuthState::default(), auth_version: None, ios_auth_revision: auth_status(store)?.revision })
+    pub async fn new(ios: &Ios) -> Result<Self, Error> {
+        Ok(Self {
+            access: AuthState::default(),
+            auth_version: None,
+            ios_auth_revision: auth_status(ios).await?.revision,
+        })
     }
 
-    pub fn have_changed(&self, etcd: &mut EtcdClient) -> Result<bool, CopyError> {
-        Ok(query_auth_version(etcd)? != self.auth_version)
+    pub async fn have_changed(&self, etcd: &Source) -> Result<bool, Error> {
+        Ok(query_auth_version(etcd).await? != self.auth_version)
     }
 
     /// Reads the users and roles, unless they are known to be the same. Fails if Ios cannot hold them.
-    pub fn refresh(&mut self, etcd: &mut EtcdClient) -> Result<(), CopyError> {
-        let version = query_auth_version(etcd)?;
+    pub async fn refresh(&mut self, etcd: &Source) -> Result<(), Error> {
+        let version = query_auth_version(etcd).await?;
         if version.is_none() || version != self.auth_version {
-            let is_empty = etcd.call::<AuthUserListResponse>("/etcdserverpb.Auth/UserList", &())?.users.is_empty()
-                && etcd.call::<AuthRoleListResponse>("/etcdserverpb.Auth/RoleList", &())?.roles.is_empty();
-            self.access = if is_empty { AuthState::default() } else { download_access(etcd)? };
+            let is_empty =
+                etcd.call::<AuthUserListResponse>("/etcdserverpb.Auth/UserList", &()).await?.users.is_empty()
+                    && etcd.call::<AuthRoleListResponse>("/etcdserverpb.Auth/RoleList", &()).await?.roles.is_empty();
+            self.access = if is_empty { AuthState::default() } else { etcd.read_access().await? };
             self.auth_version = version;
         }
         Ok(())
@@ -57,11 +59,11 @@ impl Users {
     /// The requests that give Ios these users and roles. The import is logged in to Ios as `login`. That user comes
     /// last, because the final requests may take away the import's own permissions. Fails if the requests might
     /// overwrite a change that was made in Ios during the import.
-    pub fn import_requests(&self, store: &Store, login: Option<&str>) -> Result<Vec<Vec<u8>>, CopyError> {
+    pub async fn import_requests(&self, driver: &Driver, ios: &Ios, login: Option<&str>) -> Result<Vec<Bytes>, Error> {
         let AuthState { is_enabled, users, roles } = &self.access;
-        let old_users = query_names(store, AuthRequest::Users)?;
-        let old_roles = query_names(store, AuthRequest::Roles)?;
-        let status = auth_status(store)?;
+        let old_users = query_names(ios, AuthRequest::Users).await?;
+        let old_roles = query_names(ios, AuthRequest::Roles).await?;
+        let status = auth_status(ios).await?;
         // Ios does not show password hashes, so it is unknown which user or role has changed.
         if status.revision != self.ios_auth_revision {
             let common_users = old_users.iter().filter(|user| users.contains_key(*user));
@@ -72,12 +74,12 @@ impl Users {
             }
         }
         let mut requests = Vec::new();
-        let mut push = |request: AuthRequest<'_>| requests.push(request.to_bytes().to_vec());
+        let mut push = |request: AuthRequest<'_>| requests.push(request.to_bytes());
         for (role, permissions) in roles {
             if !old_roles.contains(role) {
                 push(AuthRequest::AddRole { name: role });
             } else if let AuthReply::Permissions(old) =
-                send_request(store, &AuthRequest::ShowRole { name: role }.to_bytes())?
+                send_request(ios, AuthRequest::ShowRole { name: role }.to_bytes()).await?
             {
                 for Permission { key, end, .. } in old.iter().filter(|old| !permissions.contains(old)) {
                     push(AuthRequest::RevokePermission { role, key, end });
@@ -93,7 +95,7 @@ impl Users {
             let exists = old_users.contains(user);
             let password = account.password_hash.as_deref();
             if exists {
-                let old = query_names(store, AuthRequest::ShowUser { name: user })?;
+                let old = query_names(ios, AuthRequest::ShowUser { name: user }).await?;
                 let revoked_roles = old.iter().filter(|role| !account.roles.contains(role));
                 revoked_roles.for_each(|role| push(AuthRequest::RevokeRole { user, role }));
             } else {
@@ -106,40 +108,32 @@ impl Users {
         }
         match (is_enabled, status.is_enabled) {
             (true, false) => push(AuthRequest::Enable),
-            (false, true) => print_notice("warning: unlike etcd, Ios has authentication on, so clients have to log in"),
+            (false, true) => driver.notify(Notice::IosRequiresLogin).await?,
             _ => {}
         }
         let others: Vec<String> = old_users.into_iter().filter(|user| !users.contains_key(user)).collect();
         if !others.is_empty() {
-            print_notice(format_args!("warning: these users exist only in Ios, and are kept: {}", others.join(", ")));
+            driver.notify(Notice::UsersOnlyInIos(others)).await?;
         }
         Ok(requests)
     }
 }
 
-fn download_access(etcd: &mut EtcdClient) -> Result<AuthState, CopyError> {
-    read_snapshot(etcd, |database| {
-        let access = database.access()?;
-        access.load_into(&mut iosdb_store::Store::default()).map(|()| access)
-    })
-}
-
-pub fn auth_status(store: &Store) -> Result<AuthStatus, CopyError> {
-    match send_request(store, &AuthRequest::Status.to_bytes())? {
+pub async fn auth_status(ios: &Ios) -> Result<AuthStatus, Error> {
+    match send_request(ios, AuthRequest::Status.to_bytes()).await? {
         AuthReply::Status(status) => Ok(status),
-        _ => Err(StoreError::UnexpectedReply.into()),
+        _ => Err(Error::UnexpectedReply),
     }
 }
 
-fn query_names(store: &Store, request: AuthRequest<'_>) -> Result<Vec<String>, CopyError> {
-    match send_request(store, &request.to_bytes())? {
+async fn query_names(ios: &Ios, request: AuthRequest<'_>) -> Result<Vec<String>, Error> {
+    match send_request(ios, request.to_bytes()).await? {
         AuthReply::Names(names) => Ok(names),
-        _ => Err(StoreError::UnexpectedReply.into()),
+        _ => Err(Error::UnexpectedReply),
     }
 }
 
-pub fn send_request(store: &Store, request: &[u8]) -> Result<AuthReply, CopyError> {
-    let reply = AuthReply::from_reply(&store.send(request.to_vec())?.reply).ok_or(StoreError::UnexpectedReply)?;
-    reply
-        .map_err(|error| CopyError::Fatal(CommandError::new(Exit::NotDone, format!("users cannot be copied: {error}"))))
+pub async fn send_request(ios: &Ios, request: Bytes) -> Result<AuthReply, Error> {
+    let reply = AuthReply::from_reply(&ios.send(request).await?.reply).ok_or(Error::UnexpectedReply)?;
+    reply.map_err(Error::UsersRejected)
 }

@@ -8,12 +8,15 @@
 //! The import stores no key of its own. Instead, its program name describes the run. Ios records that name with each
 //! change, and keeps it for the last write of a key even after a compaction. So a later run can find the earlier one.
 
-use super::Conflict;
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
 use bytes::Bytes;
-use iosdb_client::{Author, PastChange};
+use core::ops::ControlFlow;
 use iosdb_core::Revision;
-use iosdb_store::{Compare, Keys, Relation, Target};
-use std::ops::ControlFlow;
+use iosdb_store::{Author, Compare, Keys, Relation, Target, TimestampedEvent};
 
 const PROGRAM_PREFIX: &str = "ios import ";
 /// A longer key may not fit into a request twice, once in the condition and once in the write.
@@ -27,6 +30,37 @@ pub fn unchanged_since<'a>(key: &'a [u8], revision: Revision, end: &'a mut Vec<u
         false => Keys::with_prefix(&key[..CONDITION_KEY_BYTES_MAX], b"", end),
     };
     Compare { keys, relation: Relation::Less, target: Target::Changed(revision.next()) }
+}
+
+/// A past change of a key in Ios.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    pub revision: Revision,
+    pub key: Bytes,
+    pub is_deletion: bool,
+    /// The author, as `ios history` prints it.
+    pub author: String,
+    origin: Origin,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Origin {
+    LeaseExpiry,
+    Import(Run),
+    OtherClient,
+}
+
+impl Change {
+    pub(crate) fn of(TimestampedEvent { event, timestamp, .. }: TimestampedEvent<'_>) -> Self {
+        let author = timestamp.author;
+        let origin = match author.program().and_then(Run::from_program_name) {
+            Some(run) => Origin::Import(run),
+            None if author == Author::LeaseExpiry => Origin::LeaseExpiry,
+            None => Origin::OtherClient,
+        };
+        let key = Bytes::copy_from_slice(event.pair.key);
+        Self { revision: event.revision, key, is_deletion: event.deleted, author: author.to_string(), origin }
+    }
 }
 
 /// One run of the import, identified by the state of both stores when it began.
@@ -49,18 +83,13 @@ impl Run {
         Some(Self { etcd_cluster: next()?, etcd_revision: next()?.cast_signed(), ios_revision: Revision(next()?) })
     }
 
-    fn of(author: &Author) -> Option<Self> {
-        let Author::Client { program: Some(program), .. } = author else { return None };
-        Self::from_program_name(program)
-    }
-
-    /// Fails if another client has made this change since the run began. The expiry of a lease is no such change: it
-    /// only makes the copy stale.
-    pub fn check_change(&self, past: PastChange) -> Result<(), Conflict> {
-        let is_expected = past.change.revision <= self.ios_revision
-            || past.author == Author::LeaseExpiry
-            || Self::of(&past.author) == Some(*self);
-        if is_expected { Ok(()) } else { Err(Conflict::OtherWriter(past.into())) }
+    /// Returns the change as an error if another client has made it since the run began. The expiry of a lease is no
+    /// such change: it only makes the copy stale.
+    pub fn check_change(&self, change: Change) -> Result<(), Change> {
+        let is_expected = change.revision <= self.ios_revision
+            || change.origin == Origin::LeaseExpiry
+            || change.origin == Origin::Import(*self);
+        if is_expected { Ok(()) } else { Err(change) }
     }
 }
 
@@ -68,32 +97,33 @@ impl Run {
 #[derive(Default)]
 pub struct PreviousRunSearch {
     /// The run, with its last change.
-    found: Option<(Run, PastChange)>,
+    found: Option<(Run, Change)>,
     /// The newest change of another client.
-    other_change: Option<PastChange>,
+    other_change: Option<Change>,
 }
 
 impl PreviousRunSearch {
     /// Breaks when older changes no longer matter.
-    pub fn add(&mut self, past: PastChange) -> ControlFlow<()> {
-        let revision = past.change.revision;
-        match (&self.found, Run::of(&past.author)) {
-            _ if past.author == Author::LeaseExpiry => {}
-            (None, Some(run)) => self.found = Some((run, past)),
+    pub fn add(&mut self, change: Change) -> ControlFlow<()> {
+        let revision = change.revision;
+        match (&self.found, change.origin) {
+            (_, Origin::LeaseExpiry) => {}
+            (None, Origin::Import(run)) => self.found = Some((run, change)),
             (Some((run, _)), _) if revision <= run.ios_revision => return ControlFlow::Break(()),
             // A run notices another client's change with its next write, so only its last write can follow one.
-            (Some((_, last)), Some(_)) if revision < last.change.revision => return ControlFlow::Break(()),
-            (Some(_), Some(_)) => {}
-            (_, None) => _ = self.other_change.get_or_insert(past),
+            (Some((_, last)), Origin::Import(_)) if revision < last.revision => return ControlFlow::Break(()),
+            (Some(_), Origin::Import(_)) => {}
+            (_, Origin::OtherClient) => _ = self.other_change.get_or_insert(change),
         }
         ControlFlow::Continue(())
     }
 
-    /// The run and the last key that it wrote, or `None` if no import has left a trace.
-    pub fn finish(self) -> Result<Option<(Run, Bytes)>, Conflict> {
+    /// The run and the last key that it wrote, or `None` if no import has left a trace. The error is the newest
+    /// change of another client since that run began.
+    pub fn finish(self) -> Result<Option<(Run, Bytes)>, Change> {
         match (self.found, self.other_change) {
-            (Some(_), Some(past)) => Err(Conflict::OtherWriter(past.into())),
-            (found, _) => Ok(found.map(|(run, last)| (run, last.change.key.into()))),
+            (Some(_), Some(change)) => Err(change),
+            (found, _) => Ok(found.map(|(run, last)| (run, last.key))),
         }
     }
 }
@@ -101,21 +131,18 @@ impl PreviousRunSearch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_client::Change;
     use iosdb_core::Caller;
 
     const RUN: Run = Run { etcd_cluster: 7, etcd_revision: 3, ios_revision: Revision(10) };
 
     /// A change by the `i`mport, another `c`lient, or the `e`xpiry of a lease.
-    fn change(revision: u64, kind: char) -> PastChange {
-        let client = |program| Author::Client { user: None, address: None, program: Some(program) };
-        let author = match kind {
-            'i' => client(RUN.program_name()),
-            'c' => client("app".to_owned()),
-            _ => Author::LeaseExpiry,
+    fn change(revision: u64, kind: char) -> Change {
+        let origin = match kind {
+            'i' => Origin::Import(RUN),
+            'c' => Origin::OtherClient,
+            _ => Origin::LeaseExpiry,
         };
-        let change = Change { revision: Revision(revision), key: b"k".into(), value: None, previous: None };
-        PastChange { change, time: None, author, value_len: 0, is_compacted: false }
+        Change { revision: Revision(revision), key: "k".into(), is_deletion: false, author: String::new(), origin }
     }
 
     #[test]
@@ -137,9 +164,9 @@ mod tests {
     fn a_later_run_finds_changes_of_other_clients_since_the_previous_run_began() {
         // Each history begins at revision 10, just before the run.
         let search = |history: &str| {
-            let changes: Vec<PastChange> = (10..).zip(history.chars()).map(|(at, kind)| change(at, kind)).collect();
+            let changes: Vec<Change> = (10..).zip(history.chars()).map(|(at, kind)| change(at, kind)).collect();
             let mut search = PreviousRunSearch::default();
-            _ = changes.into_iter().rev().try_for_each(|past| search.add(past));
+            _ = changes.into_iter().rev().try_for_each(|change| search.add(change));
             search.finish().map(|found| found.is_some()).ok()
         };
         assert_eq!(search("cce"), Some(false));
