@@ -96,12 +96,6 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, St
 /// history is not checked, and counts as undecided.
 fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, String> {
     let (name, scenario) = seed.load(None)?;
-    if scenario.is_fleet {
-        return Err(format!(
-            "{name} has no single history, because it may have several clusters. Run it without `check`, to see the \
-             verdict of its own oracles"
-        ));
-    }
     let mut world = workloads::new_world();
     let outcome = run_catching_panics(&mut |scenario| world.run(scenario), &scenario);
     let is_decided = outcome.checks.get(Oracle::Linearizability) > 0 && outcome.counters.get(Counter::Undecided) == 0;

@@ -300,7 +300,6 @@ fn commands_accept_a_seed_instead_of_a_file() {
     assert_eq!(explanation.as_bytes(), sim(dir, &["explain", "protocol seed 42", "--from", "0s"]).stdout);
     assert_sim_prints(dir, &["replay", "--seed", "42"], 0, "protocol seed 42: as expected");
     assert_sim_prints(dir, &["check", "--seed", "42"], 0, "protocol seed 42: ok");
-    assert_sim_prints(dir, &["check", "--seed", "1", "--profile", "lifecycle"], 2, "has no single history");
     assert_sim_prints(dir, &["shrink", "--seed", "42"], 2, "protocol seed 42 violates nothing");
     assert_sim_prints(dir, &["explain", "protocol seed 42", "--seed", "1", "--profile", "calm"], 2, "not to a file");
     assert_sim_prints(dir, &["explain"], 2, "<FILE>");

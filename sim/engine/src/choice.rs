@@ -85,6 +85,8 @@ pub enum Stream {
     Download,
     /// The local options with which a member starts.
     Options = 96,
+    /// Where the operator of a fleet runs the diagnosis.
+    OperatorPosition = 128,
 }
 
 /// Makes the random choices of one run. It has no state: equal keys give equal results.

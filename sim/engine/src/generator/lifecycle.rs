@@ -1,7 +1,7 @@
 //! The profile `lifecycle`: one or two sequences of disasters and operator mistakes, mixed with crashes and partitions.
 
-use super::Sampler;
-use crate::scenario::Scenario;
+use super::{SLOW_BACKOFF, Sampler, clients::add_clients, cluster::generate_workload, sampler::Substream};
+use crate::scenario::{Cluster, Scenario};
 use std::fmt::Display;
 
 /// The milliseconds that a starting member needs to listen for an existing cluster, and that a takeover needs to query
@@ -10,6 +10,9 @@ const LISTEN_MILLIS: u64 = 2500;
 
 /// How long a plan sometimes stays in its final state, so that the oracles see whether two clusters go on serving.
 const LINGER_MILLIS: u64 = 17_000;
+
+/// The number of plain operations of all clients together.
+const OPERATIONS: u64 = 60;
 
 /// Writes the lines of a plan as text, in the syntax of scenario files.
 struct PlanWriter<'d> {
@@ -68,7 +71,28 @@ pub(super) fn lifecycle_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     if writer.rng.one_in(4) {
         writer.lose_first_network(run);
     }
-    format!("{}run {run}ms", writer.text).parse().expect("the lines are valid")
+    let mut scenario = format!("{}run {run}ms", writer.text).parse().expect("the lines are valid");
+    add_fleet_clients(seed, &mut scenario);
+    scenario
+}
+
+/// Gives two seeds of three the clients of the other profiles, except those that would disturb the fleet's probes or
+/// its operator.
+fn add_fleet_clients(seed: u64, scenario: &mut Scenario) {
+    let rng = &mut Sampler::substream(seed, Substream::FleetClients);
+    if rng.one_in(3) {
+        return;
+    }
+    scenario.cluster.clients = rng.range(1, 3) as u8;
+    scenario.cluster.client_backoff = SLOW_BACKOFF;
+    scenario.workload = generate_workload(rng, &scenario.cluster, scenario.run, OPERATIONS);
+    add_clients(seed, false, scenario);
+    let workload = &mut scenario.workload;
+    workload.random_clients = 0;
+    workload.shared_keys = false;
+    workload.alarms = false;
+    workload.etcd.changes_members = false;
+    scenario.cluster.quota_bytes = Cluster::default().quota_bytes;
 }
 
 impl PlanWriter<'_> {

@@ -102,6 +102,8 @@ pub(crate) enum Substream {
     Polling,
     /// Whether members have few connections, or little memory for them.
     ConnectionLimits = 160,
+    /// Which clients a run of the profile `lifecycle` has.
+    FleetClients = 176,
 }
 
 /// Samples integers from one random sequence.

@@ -184,6 +184,32 @@ pub enum Kind<'a> {
     ProbeBegan,
 }
 
+impl Kind<'_> {
+    /// The member at which the event happens, for the events that can occur in a run with several clusters.
+    pub fn member(&self) -> Option<NodeId> {
+        match *self {
+            Kind::MemberStarting(id)
+            | Kind::MemberExiting(id)
+            | Kind::Disturbed(id)
+            | Kind::Opened { id, .. }
+            | Kind::StepBegins { id, .. }
+            | Kind::Stepped { id, .. }
+            | Kind::NodeEvent { id, .. }
+            | Kind::AuditDue { id, .. }
+            | Kind::AllClientsDisconnected { id, .. }
+            | Kind::DiskSubmitted { id, .. }
+            | Kind::Durable { id, .. }
+            | Kind::Broadcast { from: id, .. }
+            | Kind::Sent { from: id, .. }
+            | Kind::Received { to: id, .. }
+            | Kind::RequestReceived { id, .. }
+            | Kind::Replied { id, .. }
+            | Kind::ConnectionClosed { id, .. } => Some(id),
+            _ => None,
+        }
+    }
+}
+
 impl<'a> Event<'a> {
     /// Returns a violation of `oracle` at the time of this event.
     #[cold]

@@ -49,12 +49,12 @@ impl Replicas {
         event.count_check(Oracle::Replicas);
         let membership = node.membership();
         let epoch_start = event.ghost.epochs().range_at_index(membership.commit_index.next()).first;
-        self.check_membership(&membership, epoch_start)
+        self.check_membership(&membership, epoch_start, event.scenario.is_fleet)
             .and_then(|()| self.check_store(event, node))
             .or_else(|problem| event.violation(Oracle::Replicas, format!("{id}: {problem}")))
     }
 
-    fn check_membership(&mut self, membership: &Membership, epoch_start: Index) -> AuditResult {
+    fn check_membership(&mut self, membership: &Membership, epoch_start: Index, is_fleet: bool) -> AuditResult {
         let level = *self.levels.entry(membership.commit_index).or_insert(membership.level);
         audit::compare("feature level", membership.level, level)?;
         // Before the bootstrap, a member does not know the data directories of the voters.
@@ -74,6 +74,10 @@ impl Replicas {
         audit::compare("reservations", &membership.reservations, &first.reservations)?;
         audit::compare("bootstrap information", &membership.bootstrapped, &first.bootstrapped)?;
         audit::compare("first configuration", &membership.genesis, &first.genesis)?;
+        // Until the first change, each member takes the addresses from its own command line. In a fleet, those differ.
+        if is_fleet && epoch_start <= Index(1) {
+            return Ok(());
+        }
         audit::compare("peer addresses and zones", logged_addresses(membership), logged_addresses(first))
     }
 
@@ -171,7 +175,7 @@ mod tests {
         let mut oracle = Replicas::default();
         let cases = [(1, 1, "a", true), (1, 1, "a", true), (2, 1, "a", false), (1, 2, "a", false), (1, 1, "b", false)];
         for (level, nonce, zone, agrees) in cases {
-            assert_eq!(oracle.check_membership(&membership(level, nonce, zone), Index(1)).is_ok(), agrees);
+            assert_eq!(oracle.check_membership(&membership(level, nonce, zone), Index(1), false).is_ok(), agrees);
         }
     }
 }

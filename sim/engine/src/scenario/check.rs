@@ -2,7 +2,7 @@
 
 use super::{
     CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, NodeSelector,
-    Override, QUEUE_MAX, Scenario, SizeLimits, Trigger,
+    Override, QUEUE_MAX, Scenario, SizeLimits, Trigger, Workload,
 };
 use iosdb_core::{
     Configuration, ConfigurationError, ConfigurationSpec, Nanos, NodeId, NodeSet, QuorumError, QuorumSpec, Time,
@@ -129,13 +129,20 @@ fn check_lifecycle(scenario: &Scenario) -> Result<(), String> {
     let is_plain = cluster.quorum == QuorumSpec::Majority
         && !(cluster.is_unsafe || cluster.restored || cluster.upgrades || scenario.has_calm_phase)
         && *network == Links { delay: network.delay, ..Links::default() }
-        && (scenario.workload.clone(), scenario.order, scenario.processor.clone()) == Default::default()
+        && (scenario.order, scenario.processor.clone()) == Default::default()
         && scenario.sites.round_trips.is_empty()
         && scenario.sites.syncs.is_empty()
         && scenario.clocks.is_empty()
         && scenario.overrides.is_empty();
     require(is_plain || !scenario.is_fleet, || {
         "\"lifecycle\" allows only majorities, settings of members and disks, and the delay of the network".into()
+    })?;
+    // The other kinds of clients could delete the keys of the probes, or keep the probes from writing.
+    let Workload { random_clients, undo, revert, archive, alarms, users, shared_keys, etcd, .. } = scenario.workload;
+    let has_other_clients = random_clients > 0 || archive > Nanos::ZERO || etcd.changes_members;
+    require(!scenario.is_fleet || !(has_other_clients || undo || revert || alarms || users || shared_keys), || {
+        "\"lifecycle\" allows only plain operations, watches, locks, the bank, and etcd clients with their own keys"
+            .into()
     })
 }
 

@@ -178,9 +178,9 @@ impl World {
         let has_records = facts.iter().any(is_record);
         for fact in facts {
             self.cover_durable(id, &fact);
-            let was_chosen = self.is_traced() && self.is_chosen(&fact);
-            self.ghost().on_durable(now, id, &fact);
-            if self.is_traced() && !was_chosen && self.is_chosen(&fact) {
+            let was_chosen = self.is_traced() && self.is_chosen(id, &fact);
+            self.tell_ghost(id, |ghost, member| ghost.on_durable(now, member, &fact));
+            if self.is_traced() && !was_chosen && self.is_chosen(id, &fact) {
                 self.trace_chosen(&fact);
             }
         }

@@ -65,10 +65,10 @@ impl World {
 
     /// Tells the oracles the number from which revisions and session ids continue. This happens when the first member
     /// executes the entry that starts a restored cluster.
-    pub(super) fn observe_initial_state(&mut self, origin: Origin) {
+    pub(super) fn observe_initial_state(&mut self, id: NodeId, origin: Origin) {
         if let Origin::Started { index, first } = origin {
             self.outcome.coverage.insert(CoveragePoint::StartedFromBackup);
-            self.ghost().record_restored_start(index, first);
+            self.tell_ghost(id, |ghost, _| ghost.record_restored_start(index, first));
         }
     }
 

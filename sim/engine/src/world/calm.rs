@@ -88,7 +88,7 @@ impl World {
         self.liveness.settles_at = None;
         self.liveness.catch_up_index = None;
         self.notify_workloads(WorldEvent::BeforeCalmPhase);
-        let is_member = |id: &NodeId| self.ghost.as_ref().is_some_and(|ghost| !ghost.is_removed(*id));
+        let is_member = |id: &NodeId| !self.ghost_ref().is_removed(*id);
         if let Some(id) =
             self.liveness.calm.down_member.filter(|id| is_member(id) && self.are_all_running_members_stable())
         {

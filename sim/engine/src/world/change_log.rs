@@ -1,7 +1,7 @@
 //! Passes the changes of the store to the oracles, and keeps the changes that other workloads make out of the native
 //! clients' history, which is checked for linearizability.
 
-use super::World;
+use super::{World, fleet::PROBE_PREFIX};
 use crate::{
     oracles::{
         Kind,
@@ -55,7 +55,9 @@ impl World {
     /// it.
     fn is_history_key(&self, key: &[u8]) -> bool {
         let is_in_queue = |(name, _)| key.strip_prefix(name).is_some_and(|rest: &[u8]| rest.starts_with(b"/"));
-        let is_of_workload = self.registry().owns_key(key) || self.scenario.planned_locks().any(is_in_queue);
+        let is_of_workload = self.registry().owns_key(key)
+            || self.scenario.planned_locks().any(is_in_queue)
+            || self.scenario.is_fleet && key.starts_with(PROBE_PREFIX.as_bytes());
         !is_of_workload || self.scenario.planned_keys().any(|planned| planned == key)
     }
 

@@ -13,6 +13,7 @@ use super::{
     },
     driver::request_key,
     event_queue::SchedulingClass,
+    fleet::is_probe,
     limits::returns_credit,
     network::MessageKey,
     process::DEFERRED_MAX,
@@ -262,7 +263,7 @@ impl World {
             }
             return;
         }
-        let connection = process.is_running().then_some(ConnectionId(self.connections.len() as u64));
+        let connection = process.serves_clients().then_some(ConnectionId(self.connections.len() as u64));
         if connection.is_some() {
             let node = (node, process.incarnation);
             self.connections.push(SimConnection {
@@ -292,7 +293,7 @@ impl World {
 
     /// Marks the member's end of a connection as dead. The client is notified after `delay`.
     pub(super) fn break_connection(&mut self, connection: ConnectionId, delay: Nanos) {
-        if connection == OPERATOR_CONNECTION {
+        if connection == OPERATOR_CONNECTION || is_probe(connection) {
             return;
         }
         let state = &mut self.connections[connection.0 as usize];

@@ -60,7 +60,7 @@ impl World {
 
     /// Called when a member becomes the leader.
     fn cover_new_leader(&mut self, id: NodeId, last_recovered: Index) {
-        let is_rival = |other: &Process| other.id != id && other.is_running() && other.led_view.is_some();
+        let is_rival = |other: &Process| other.id != id && other.serves_clients() && other.led_view.is_some();
         sometimes!(self.outcome, TwoLeaders, self.processes.iter().any(is_rival));
         let applied = self.applied(id);
         sometimes!(self.outcome, LeaderBehind, applied < self.ghost().chosen_prefix());
@@ -81,7 +81,7 @@ impl World {
 
     /// Called when a member receives an `Accept` or `Accepted`.
     pub(super) fn cover_late_message(&mut self, id: NodeId, view: View, index: Index) {
-        if view < self.ghost().promised(id) {
+        if self.is_in_scenario_cluster(id) && view < self.ghost().promised(id) {
             sometimes!(self.outcome, LateAfterThreeViews, self.ghost().is_late_after_three_views(view, index));
         }
     }
@@ -119,6 +119,9 @@ impl World {
 
     /// Called just before a process dies.
     pub(super) fn cover_death(&mut self, id: NodeId) {
+        if !self.processes[usize::from(id.0)].serves_clients() {
+            return;
+        }
         let is_leader_behind =
             self.processes[usize::from(id.0)].led_view.is_some() && self.applied(id) < self.ghost().chosen_prefix();
         sometimes!(self.outcome, LeaderDiesBeforeExecuting, is_leader_behind);
@@ -162,6 +165,7 @@ impl World {
     /// Called just before a fact in a member's journal, such as an acceptance, becomes durable.
     pub(super) fn cover_durable(&mut self, id: NodeId, fact: &Fact) {
         if let Fact::Accepted { view, index, digest } = *fact
+            && self.is_in_scenario_cluster(id)
             && !self.outcome.coverage.contains(CoveragePoint::Overwritten)
         {
             sometimes!(self.outcome, Overwritten, self.ghost().has_accepted_other_batch(id, view, index, digest));

@@ -10,6 +10,7 @@ use super::{
     client_driver::OPERATOR_CONNECTION,
     disk::UnsyncedWrite,
     event_queue::SchedulingClass,
+    fleet::is_probe,
     limits::is_fragment,
     network::{Arrivals, MessageKey},
     plan::ProtocolEvent,
@@ -30,6 +31,7 @@ use iosdb_core::{
     CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, Nanos, NodeEvent, NodeId, OpId, Output,
     ReadDisk, Time, Timer,
     backup::Origin,
+    links::LinkInput,
     message::{ClientRequest, ClientResponse, PeerMessage, RequestKey},
 };
 use std::mem;
@@ -77,7 +79,7 @@ impl World {
                 self.deliver_to_member(node.0, item)
             }
             Scheduled::PlanLine { line, triggering_node } => self.run_plan_line(line, triggering_node),
-            Scheduled::Fleet { .. } => unreachable!("a fleet has its own loop"),
+            Scheduled::Fleet { node, step } => self.run_fleet_step(node, step),
             Scheduled::CloneHello { node } => self.send_clone_hello(node),
             Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
@@ -159,20 +161,17 @@ impl World {
         if let Scheduled::LinkChanged { node, peer, up } = item {
             return self.report_link(node.0, peer, up);
         }
+        if let Scheduled::Deliver { from, message, .. } = item {
+            return self.receive_peer_message(from, to, message);
+        }
         let received = match &item {
-            Scheduled::Deliver { from, message, .. } => {
-                self.emit(Kind::Received { to, message, bytes: message_bytes(message) });
-                Some((MessageFields::of(message), Some(*from)))
-            }
             Scheduled::Request { connection, request, .. } => {
                 let connection = *connection;
                 if connection != OPERATOR_CONNECTION && !self.admit_request(to, connection, request) {
                     return;
                 }
-                self.outcome.coverage.record_request(request);
-                self.ghost().on_request(to, connection, request);
-                self.emit(Kind::RequestReceived { id: to, connection, request });
-                Some((request_key(request).fields, None))
+                self.observe_request(to, connection, request);
+                Some(request_key(request).fields)
             }
             Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
                 self.forget_connection(to, *connection);
@@ -183,7 +182,7 @@ impl World {
         };
         let Some(input) = item.into_input() else { return };
         match received {
-            Some((fields, from)) => self.receive_message(to, fields, from, input),
+            Some(fields) => self.receive_message(to, fields, None, input),
             None => self.step_node(to, input, None),
         }
     }
@@ -201,6 +200,13 @@ impl World {
             matches!(entry, Override::Message { kind: Some(MessageKind::Hello), effect: Delivery::Duplicate(_), .. })
         };
         !is_open && !self.scenario.overrides.iter().any(duplicates_hello)
+    }
+
+    /// Passes a message of the member `from` to the running node on the machine `to`.
+    #[inline]
+    pub(super) fn receive_peer_message(&mut self, from: NodeId, to: NodeId, message: PeerMessage) {
+        self.emit(Kind::Received { to, message: &message, bytes: message_bytes(&message) });
+        self.receive_message(to, MessageFields::of(&message), Some(from), Input::Peer { from, message });
     }
 
     /// Runs the plan lines that the arrival of a message triggers, and then delivers the message.
@@ -238,12 +244,19 @@ impl World {
     /// can trigger on it after the step.
     pub fn step_node(&mut self, id: NodeId, mut input: Input, input_event: Option<ProtocolEvent>) {
         self.set_caller(&mut input);
-        if matches!(input, Input::Wake) {
-            self.allow_automatic_replacements(id);
+        let is_fleet = self.scenario.is_fleet;
+        match input {
+            Input::Wake if is_fleet => self.allow_promotions(id),
+            Input::Wake => self.allow_automatic_replacements(id),
+            _ => {}
         }
         let now = self.now();
-        let wall_clock_time = self.scenario.cluster.restored.then(|| self.wall_clock_time(id));
-        let wall_clock = self.scenario.cluster.wall_clocks.then(|| self.wall_clock(id));
+        let (wall_clock_time, wall_clock) = if is_fleet {
+            (Some(self.unix_ns()), Some(self.unix_ns()))
+        } else {
+            let cluster = &self.scenario.cluster;
+            (cluster.restored.then(|| self.wall_clock_time(id)), cluster.wall_clocks.then(|| self.wall_clock(id)))
+        };
         let process = &mut self.processes[usize::from(id.0)];
         if !process.is_running() {
             return;
@@ -251,7 +264,7 @@ impl World {
         let mut outputs = mem::take(&mut process.outputs);
         let incarnation = process.incarnation;
         let local_time = process.clock.read(now);
-        self.ghost().on_input(now, local_time, id, &input);
+        self.tell_ghost(id, |ghost, member| ghost.on_input(now, local_time, member, &input));
         self.emit(Kind::StepBegins { id, local_time, input: &input });
         let node = self.processes[usize::from(id.0)].node.as_mut().expect("the member is running");
         // Without `wall_clocks`, the time of day in a restored cluster is constant, and the outputs of this input are
@@ -268,9 +281,12 @@ impl World {
         node.step(local_time, input, &mut outputs);
         let origin = node.origin();
         self.fold_digest(outputs.len() as u64);
-        self.observe_initial_state(origin);
+        self.observe_initial_state(id, origin);
         self.emit(Kind::Stepped { id, local_time, unix_ns, outputs: &outputs });
-        self.ghost().on_outputs(now, id, &outputs);
+        self.tell_ghost(id, |ghost, member| ghost.on_outputs(now, member, &outputs));
+        if is_fleet {
+            self.check_fleet_step(id, &outputs);
+        }
         self.record_changes();
         if self.tracer.recorder.is_some() {
             self.add_step_to_timeline(id);
@@ -294,6 +310,9 @@ impl World {
         self.processes[usize::from(id.0)].outputs = outputs;
         if self.is_alive(id, incarnation) {
             self.schedule_node_timer(id);
+            if is_fleet {
+                self.finish_fleet_step(id);
+            }
         }
     }
 
@@ -352,8 +371,11 @@ impl World {
         let is_alive = match output {
             Output::Send { to, message } => {
                 let now = self.now();
-                self.ghost().on_send(now, id, to, &message);
+                self.tell_ghost(id, |ghost, member| ghost.on_send(now, member, to, &message));
                 self.emit(Kind::Broadcast { from: id, message: &message });
+                if self.scenario.is_fleet {
+                    return self.broadcast(id, self.linked_peers(id, to).iter(), message);
+                }
                 match message {
                     PeerMessage::Delegate { .. } => self.outcome.counters.count(Counter::Delegated),
                     PeerMessage::Standing(ref status) => self.check_vote_request(id, status.request),
@@ -382,6 +404,10 @@ impl World {
             Output::Fence(fault) => {
                 self.on_node_fenced(id, &fault);
                 false
+            }
+            Output::Newcomer { peer, start, rejection } if self.scenario.is_fleet => {
+                self.defer_link_input(id, LinkInput::Newcomer { peer, start, rejection });
+                true
             }
             Output::Newcomer { peer, start, rejection } => {
                 self.respond_to_clone(id, (peer, start), rejection);
@@ -423,6 +449,9 @@ impl World {
 
     fn transmit(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
         self.emit(Kind::Sent { from, to, message: &message, bytes: message_bytes(&message) });
+        if self.scenario.is_fleet {
+            return self.send_on_socket(from, to, message);
+        }
         if self.resources.has_limits && message.is_bulk(from) {
             return self.send_bulk(from, to, key, message);
         }
@@ -500,12 +529,14 @@ impl World {
             return false;
         }
         let now = self.now();
-        self.ghost().on_reply(now, id, connection, &response);
+        self.tell_ghost(id, |ghost, member| ghost.on_reply(now, member, connection, &response));
         self.cover_response(&response);
         self.cover_event_limits(id, &response);
         self.emit(Kind::Replied { id, connection, response: &response });
         if connection == OPERATOR_CONNECTION {
             self.on_operator_response(id, &response);
+        } else if is_probe(connection) {
+            self.on_probe_response(id, connection, &response);
         }
         let Some(response) = self.round_trip(response) else { return false };
         if is_gateway(connection) {
@@ -684,6 +715,9 @@ impl World {
         if self.is_traced() {
             self.trace(TraceEvent::Fenced { node: id, fault: fault.clone() });
         }
+        if self.scenario.is_fleet {
+            return self.on_fleet_node_fenced(id, fault);
+        }
         let restart_after_disk_error = self.processes[usize::from(id.0)].restart_after_disk_error.take();
         let injected = InjectedFaults {
             disk_error: restart_after_disk_error.is_some(),
@@ -754,18 +788,26 @@ impl World {
         if self.is_traced() {
             self.trace(TraceEvent::NodeEvent { node: id, node_event: node_event.clone() });
         }
-        self.count_node_event(node_event);
-        self.cover_node_event(id, node_event);
+        self.count_node_event(id, node_event);
+        if self.is_in_scenario_cluster(id) {
+            self.cover_node_event(id, node_event);
+        }
         self.emit(Kind::NodeEvent { id, node_event });
         self.observe_failover_event(node_event);
         self.observe_full_log(id, node_event);
-        self.ghost().on_node_event(now, id, node_event);
+        self.tell_ghost(id, |ghost, member| ghost.on_node_event(now, member, node_event));
+        let is_fleet = self.scenario.is_fleet;
+        if is_fleet {
+            self.check_fleet_event(id, node_event);
+        }
         let process = &mut self.processes[usize::from(id.0)];
         match node_event {
             NodeEvent::Leading { view, .. } => process.led_view = Some(*view),
+            // Only faults of other runs need to know the incarnations of peers.
+            NodeEvent::Verified { .. } if is_fleet => {}
             NodeEvent::Verified { peer, incarnation } => process.peer_incarnations[usize::from(peer.0)] = *incarnation,
             NodeEvent::SteppedDown { view, .. } if process.led_view == Some(*view) => process.led_view = None,
-            NodeEvent::Quarantined(reason) => {
+            NodeEvent::Quarantined(reason) if !is_fleet => {
                 self.reject_old_copy(id, reason);
                 return false;
             }

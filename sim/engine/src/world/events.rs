@@ -3,6 +3,7 @@
 use super::{
     Phase, World,
     client::{SimClient, SimConnection},
+    ghosts::SCENARIO_GHOST,
     network::Network,
     process::{Impairment, Process},
     workload::{WorldEvent, find_state},
@@ -45,14 +46,14 @@ impl World {
         kind: Kind<'_>,
         run: impl FnOnce(&mut Oracles, &mut [Box<dyn WorkloadState>], &Event<'_>) -> Verdict,
     ) -> bool {
-        if self.scenario.is_fleet {
+        if self.scenario.is_fleet && !self.concerns_scenario_cluster(&kind) {
             return true;
         }
         let now = self.now();
         let is_safety_phase = self.phase == Phase::Safety;
         let World { scenario, processes, clients, connections, network, history, records, tally, .. } = self;
         let cluster = &WorldView { now, scenario, processes, clients, connections, network, history, records };
-        let ghost = self.ghost.as_ref().expect("a run has a ghost from its beginning");
+        let ghost = &self.ghosts[SCENARIO_GHOST];
         let event = Event {
             kind,
             now,
@@ -98,9 +99,12 @@ impl World {
         }
     }
 
-    /// Lets the oracles that check progress sample the cluster, if a sample is due.
+    /// Lets the oracles that check progress sample the cluster, if a sample is due. A fleet has its own such oracles.
     #[inline]
     pub(super) fn sample_if_due(&mut self) {
+        if self.scenario.is_fleet {
+            return;
+        }
         let now = self.now();
         if self.oracles.availability.is_sample_due(now) {
             self.emit(Kind::Sample { has_backlog: self.oracles.overload.has_backlog(&self.scenario) });
@@ -142,10 +146,11 @@ impl ClusterView for WorldView<'_> {
     #[inline(always)]
     fn member(&self, id: NodeId) -> Member<'_> {
         let process = self.process(id);
+        let is_visible = !self.scenario.is_fleet || process.is_in_scenario_cluster();
         Member {
             id,
-            node: process.node.as_ref(),
-            led_view: process.led_view,
+            node: process.node.as_ref().filter(|_| is_visible),
+            led_view: process.led_view.filter(|_| is_visible),
             max_feature_level: process.max_feature_level,
             paused: process.paused,
             is_stopping: process.restart_after_stop.is_some(),

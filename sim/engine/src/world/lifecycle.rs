@@ -63,7 +63,7 @@ impl World {
     /// Crashes a member, and schedules its restart unless `restart_after` is `None`. Returns false if the member is
     /// down already.
     pub(super) fn crash_member(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) -> bool {
-        if !self.processes[usize::from(id.0)].is_running() {
+        if !self.has_process(id) {
             return false;
         }
         self.outcome.counters.count(if is_power_loss { Counter::PowerLosses } else { Counter::ProcessCrashes });
@@ -95,7 +95,9 @@ impl World {
     pub(super) fn terminate_process(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) {
         self.cover_death(id);
         self.notify_workloads(WorldEvent::MemberExiting { id, is_power_loss });
-        self.emit(Kind::MemberExiting(id));
+        if self.processes[usize::from(id.0)].is_running() {
+            self.emit(Kind::MemberExiting(id));
+        }
         self.free_resources(id);
         let process = &mut self.processes[usize::from(id.0)];
         let incarnation = process.incarnation;
@@ -128,6 +130,9 @@ impl World {
             });
             self.notify_peers(id, incarnation, false);
             self.break_connections((id, incarnation));
+        }
+        if self.scenario.is_fleet {
+            self.end_fleet_process(id, is_power_loss);
         }
         self.schedule_after(restart_after, Scheduled::Start { node: id, incarnation });
     }
@@ -176,15 +181,10 @@ impl World {
         counters.add(Counter::WritesReordered, u64::from(crash_corruption.reordered));
     }
 
-    /// Opens a node from the contents of its disk. Returns false if it is already running.
-    pub(super) fn start_member(&mut self, id: NodeId) -> bool {
+    /// Begins a new process on a machine, and boots the machine if it was switched off.
+    pub(super) fn begin_incarnation(&mut self, id: NodeId) {
         let now = self.now();
         let position = usize::from(id.0);
-        if self.processes[position].is_running() {
-            return false;
-        }
-        self.power_off_old_copies(id);
-        self.emit(Kind::MemberStarting(id));
         let previous = (id, self.processes[position].incarnation);
         if previous.1 > 0 {
             self.outcome.counters.count(Counter::Restarts);
@@ -203,6 +203,37 @@ impl World {
             process.clock = Clock::new(now, Time(local_time), process.clock_skew_ppm);
         }
         process.clock.on_process_start(now);
+    }
+
+    /// Tells the oracles what a node that has just opened has found on its disk.
+    pub(super) fn observe_opened_node(&mut self, id: NodeId, local_time: Time, recovered: &Recovered) {
+        let now = self.now();
+        let has_unsynced_writes = self.processes[usize::from(id.0)].disk.has_unsynced_writes();
+        let is_expected = self.budget.record_recovery(id, recovered, has_unsynced_writes);
+        self.emit(Kind::Opened { id, recovered, is_expected });
+        self.tell_ghost(id, |ghost, member| {
+            ghost.on_open(local_time, member, recovered);
+            ghost.on_restart(now, member, recovered);
+        });
+    }
+
+    /// Opens a node from the contents of its disk. In a fleet, starts the process that may open it later. Returns false
+    /// if the member is already running.
+    pub(super) fn start_member(&mut self, id: NodeId) -> bool {
+        if self.scenario.is_fleet {
+            return self.start_process(id);
+        }
+        let now = self.now();
+        let position = usize::from(id.0);
+        if self.processes[position].is_running() {
+            return false;
+        }
+        self.power_off_old_copies(id);
+        self.emit(Kind::MemberStarting(id));
+        self.begin_incarnation(id);
+        let process = &mut self.processes[position];
+        let incarnation = process.incarnation;
+        let rng_key = [u64::from(id.0), u64::from(incarnation)];
         let local_time = process.clock.read(now);
         let seed = self.choose.u64(Stream::NodeSeed, &rng_key);
         let (opened, recovered) = self.open_from_disk(id, local_time, seed);
@@ -222,14 +253,10 @@ impl World {
                     self.queue.put(now, SchedulingClass::Ready, Scheduled::DiskBlocked { node, blocked: true });
                 }
                 if self.is_traced() {
-                    self.trace(TraceEvent::Started { node: id, incarnation: previous.1 + 1 });
+                    self.trace(TraceEvent::Started { node: id, incarnation });
                 }
-                let is_expected =
-                    self.budget.record_recovery(id, &recovered, self.processes[position].disk.has_unsynced_writes());
-                self.emit(Kind::Opened { id, recovered: &recovered, is_expected });
-                self.ghost().on_open(local_time, id, &recovered);
-                self.ghost().on_restart(now, id, &recovered);
-                self.notify_peers(id, previous.1 + 1, true);
+                self.observe_opened_node(id, local_time, &recovered);
+                self.notify_peers(id, incarnation, true);
                 self.schedule_node_timer(id);
             }
             (Err(error), recovered) => {
@@ -305,8 +332,11 @@ impl World {
     }
 
     /// Reports that the node's links are up or down. If a link comes up, both ends are notified. If it goes down, only
-    /// the peer is notified.
+    /// the peer is notified. In a fleet, the members' own links find that out.
     fn notify_peers(&mut self, id: NodeId, incarnation: IncarnationNumber, up: bool) {
+        if self.scenario.is_fleet {
+            return;
+        }
         let now = self.now();
         for peer in 0..self.processes.len() {
             let other = &self.processes[peer];

@@ -71,6 +71,10 @@ impl World {
         match (self.phase, &self.scenario.liveness) {
             (Phase::Safety, Liveness::Off) => false,
             (Phase::Safety, _) if self.is_recording_only() => false,
+            (Phase::Safety, &Liveness::StableMembers { within, .. }) if self.scenario.is_fleet => {
+                self.restore_service(within);
+                false
+            }
             (Phase::Safety, Liveness::StableMembers { within, .. }) => {
                 self.outcome.checks.count(Oracle::Liveness);
                 self.phase = Phase::Silence(self.now() + *within);
@@ -142,7 +146,7 @@ impl World {
     /// Tells clients the id of the cluster, if members were removed. After removals, a client may have too few working
     /// endpoints to identify the cluster by itself. A real operator would update the endpoints.
     fn tell_clients_cluster_id_after_removals(&mut self) {
-        let Some(ghost) = &self.ghost else { return };
+        let ghost = self.ghost_ref();
         let mut nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
         if self.processes.iter().any(|process| ghost.is_removed(process.id))
             && let Some(bootstrap) = nodes.find_map(|node| node.membership().bootstrapped)
@@ -158,7 +162,7 @@ impl World {
     }
 
     pub(super) fn is_bootstrapped_at(&self, members: NodeSet) -> bool {
-        let Some(ghost) = &self.ghost else { return false };
+        let ghost = self.ghost_ref();
         let is_running = |id: NodeId| self.processes[usize::from(id.0)].is_running();
         members.iter().any(|id| is_running(id) && ghost.has_durable_promise(id))
     }

@@ -241,7 +241,7 @@ impl World {
 
     /// Whether a member's disk joined the cluster after the bootstrap.
     pub(super) fn has_joined(&self, id: NodeId) -> bool {
-        self.ghost.as_ref().is_some_and(|ghost| ghost.has_joined(id))
+        self.ghost_ref().has_joined(id)
     }
 
     /// Before the member `starting` starts, cuts the power of every other member that runs on an old copy. A member

@@ -16,6 +16,7 @@
 //! | --- | --- |
 //! | [`event_queue`], [`scheduled`] | the event queue |
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
+//! | `ghosts` | the ghost of each cluster |
 //! | `events` | the events that the [oracles](crate::oracles) receive |
 //! | `resources` | finite bandwidth, throughput and CPU time |
 //! | `bulk_queue` | batches in transit on a link of finite bandwidth, behind control messages |
@@ -71,6 +72,7 @@ mod faults;
 mod fleet;
 mod bootstrap;
 mod frames;
+mod ghosts;
 pub mod scheduled;
 mod lifecycle;
 mod limits;
@@ -101,7 +103,7 @@ use crate::{
     oracle::{Oracle, Violation},
     oracles::{Kind, Oracles, Tally, ghost::Ghost},
     outcome::{Counter, Outcome},
-    scenario::{Action, Condition, Expect, Order, Refinement, Scenario},
+    scenario::{Action, Condition, Expect, NODES_MAX, Order, Refinement, Scenario},
     system_under_test::ServiceUnderTest,
 };
 use audit::PendingChecks;
@@ -161,7 +163,8 @@ pub struct World {
     pub oracles: Oracles,
     pending_checks: PendingChecks,
     tally: RefCell<Tally>,
-    ghost: Option<Ghost>,
+    /// The first one is that of the scenario's cluster. Only a fleet has more.
+    ghosts: Vec<Ghost>,
     pub history: History,
     pub records: Vec<OperationRecord>,
     pub change_log: ChangeLog,
@@ -230,14 +233,9 @@ impl World {
         let panic_payload = catch_unwind(AssertUnwindSafe(|| {
             self.reset(scenario);
             self.begin_run();
-            if scenario.is_fleet {
-                return self.run_fleet();
-            }
             self.run_to_end();
             if self.outcome.violation.is_none() && !self.is_recording_only() {
-                self.emit(Kind::RunEnded);
-                self.check_rebuild();
-                self.for_each_workload(|workload, world| workload.finish(world));
+                self.check_clients_at_end();
                 self.audit_at_end();
             }
         }))
@@ -256,6 +254,13 @@ impl World {
             outcome.violation = self.check_determinism(scenario);
         }
         outcome
+    }
+
+    /// Checks the history of the clients, and all that the workloads can check only at the end.
+    fn check_clients_at_end(&mut self) {
+        self.emit(Kind::RunEnded);
+        self.check_rebuild();
+        self.for_each_workload(|workload, world| workload.finish(world));
     }
 
     /// The protocol events of the safety phase of a run, up to its violation if there is one.
@@ -326,17 +331,20 @@ impl World {
         // In the simulator, the address of a member is its name.
         options.addresses = self.scenario.cluster.members().into_iter().map(|id| (id, addresses_of(id))).collect();
         options.startup_options = Some(Box::default());
-        let machines = self.scenario.cluster.nodes;
-        self.ghost = Some(Ghost::new(&configuration, machines, &options, max_clock_skew(&self.scenario)));
+        // In a fleet, a member's id may be higher than that of any machine.
+        let member_ids = if self.scenario.is_fleet { NODES_MAX } else { self.scenario.cluster.nodes };
+        self.ghosts = vec![Ghost::new(&configuration, member_ids, &options, max_clock_skew(&self.scenario))];
         if self.system_under_test.as_ref().is_some_and(|system_under_test| system_under_test.old.is_some()) {
             self.ghost().snapshot_encodings = 2;
         }
-        if self.scenario.refinement != Refinement::Off && !self.is_recording_only() {
+        if self.scenario.refinement != Refinement::Off && !self.is_recording_only() && !self.scenario.is_fleet {
             let is_only_oracle = self.scenario.refinement == Refinement::Only;
             self.ghost().check_refinement(&configuration, is_only_oracle);
         }
         self.budget.reset(&self.scenario);
-        if !self.scenario.is_fleet {
+        if self.scenario.is_fleet {
+            self.create_fleet();
+        } else {
             self.format_disks(&configuration);
         }
         let options = iosdb_core::Options { level: iosdb_core::SYNTHETIC_FEATURE_LEVEL, ..options };
@@ -354,9 +362,6 @@ impl World {
             let start = self.choose.between(0, 10_000_000, Stream::StartTime, &[u64::from(node.0)]);
             self.queue.put(Time(start), SchedulingClass::Ready, Scheduled::Start { node, incarnation: 0 });
         }
-        if self.scenario.is_fleet {
-            return self.begin_script();
-        }
         self.create_clients();
         self.for_each_workload(|workload, world| workload.start(world));
         self.begin_script();
@@ -372,35 +377,17 @@ impl World {
                 Phase::Safety => self.script.deadline(),
                 Phase::Silence(bound) | Phase::Liveness(bound) => bound,
             };
-            match self.queue.take(until) {
-                Some(item) => {
-                    self.process_item(item);
-                    self.sample_if_due();
-                    self.audit_if_due();
-                    if self.crash_samples.is_some() {
-                        self.sample_crashes();
-                    }
-                }
-                None => {
-                    self.queue.advance_to(until);
-                    let is_prolonged = self.script.is_active && self.on_script_deadline();
-                    if !is_prolonged && !self.advance_phase() {
-                        break;
-                    }
+            if !self.process_next_item(until) {
+                let is_prolonged = self.script.is_active && self.on_script_deadline();
+                if !is_prolonged && !self.advance_phase() {
+                    break;
                 }
             }
-            if let Some(violation) = self.ghost.as_ref().and_then(Ghost::violation) {
-                if !self.scenario.cluster.is_unsafe {
-                    self.outcome.violation = Some(violation.clone());
-                } else if self.client_invisible_violation.is_none() {
-                    self.report_violation(violation.oracle, violation.text.clone());
-                }
-            }
+            self.report_ghost_violation();
             if self.script.is_active {
                 self.advance_script();
             }
-            if self.outcome.events > self.events_max() {
-                self.report_violation(Oracle::Liveness, "too many events per simulated second".to_string());
+            if !self.check_event_count() {
                 break;
             }
             let phase = self.phase;
@@ -415,6 +402,50 @@ impl World {
                 _ => {}
             }
         }
+    }
+
+    /// Processes all items of the next `time`, without a change of phase.
+    fn run_for(&mut self, time: Nanos) {
+        let until = self.now() + time;
+        while self.outcome.violation.is_none() && self.check_event_count() && self.process_next_item(until) {
+            self.report_ghost_violation();
+        }
+    }
+
+    /// Processes the next item. If none is due by `until`, advances the time to `until` and returns false.
+    #[inline]
+    fn process_next_item(&mut self, until: Time) -> bool {
+        let Some(item) = self.queue.take(until) else {
+            self.queue.advance_to(until);
+            return false;
+        };
+        self.process_item(item);
+        self.sample_if_due();
+        self.audit_if_due();
+        if self.crash_samples.is_some() {
+            self.sample_crashes();
+        }
+        true
+    }
+
+    #[inline]
+    fn report_ghost_violation(&mut self) {
+        let Some(violation) = self.ghost_violation() else { return };
+        if !self.scenario.cluster.is_unsafe {
+            self.outcome.violation = Some(violation.clone());
+        } else if self.client_invisible_violation.is_none() {
+            self.report_violation(violation.oracle, violation.text.clone());
+        }
+    }
+
+    /// Returns false, and reports a violation, if the run has had too many events.
+    #[inline]
+    fn check_event_count(&mut self) -> bool {
+        let is_within_limit = self.outcome.events <= self.events_max();
+        if !is_within_limit {
+            self.report_violation(Oracle::Liveness, "too many events per simulated second".to_string());
+        }
+        is_within_limit
     }
 
     /// Whether the run serves only to record the events of its safety phase. If so, its outcome does not matter.
@@ -448,10 +479,6 @@ impl World {
         }
     }
 
-    pub fn ghost(&mut self) -> &mut Ghost {
-        self.ghost.as_mut().expect("a run has a ghost from its beginning")
-    }
-
     /// Folds a value into the run's digest.
     pub fn fold_digest(&mut self, value: u64) {
         self.outcome.digest = mix(self.outcome.digest.rotate_left(5) ^ value);
@@ -469,10 +496,8 @@ impl World {
         outcome.checks.add(&checks);
         outcome.counters.merge(&counters);
         outcome.coverage.merge(&coverage);
-        if let Some(ghost) = &self.ghost {
-            outcome.checks.add(ghost.checks());
-            outcome.model_steps = ghost.model_steps();
-        }
+        self.ghosts.iter().for_each(|ghost| outcome.checks.add(ghost.checks()));
+        outcome.model_steps = self.ghosts.first().map(Ghost::model_steps).unwrap_or_default();
         outcome
     }
 }

@@ -2,11 +2,12 @@
 
 use super::World;
 use crate::outcome::Counter;
-use iosdb_core::{Ignored, NodeEvent, StepDown};
+use iosdb_core::{Ignored, NodeEvent, NodeId, StepDown};
 
 impl World {
-    pub(super) fn count_node_event(&mut self, node_event: &NodeEvent) {
+    pub(super) fn count_node_event(&mut self, id: NodeId, node_event: &NodeEvent) {
         if let NodeEvent::Chosen { index, .. } = node_event
+            && self.is_in_scenario_cluster(id)
             && *index > self.ghost().chosen_prefix()
         {
             self.outcome.counters.count(Counter::ChosenOutOfOrder);
@@ -32,7 +33,7 @@ impl World {
     }
 }
 
-pub(super) fn counter_of(node_event: &NodeEvent) -> Option<Counter> {
+fn counter_of(node_event: &NodeEvent) -> Option<Counter> {
     Some(match node_event {
         NodeEvent::Opened { .. }
         | NodeEvent::LastRoundDamaged(_)

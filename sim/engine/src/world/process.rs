@@ -6,6 +6,7 @@ use super::{
     disk::SimDisk,
     event_queue::Handle,
     faults::{LiveClone, NewDisk},
+    ghosts::{SCENARIO_GHOST, Seat},
     lying_disk::DiskVersion,
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::MessageId,
@@ -25,6 +26,8 @@ pub struct Process {
     pub node: Option<Node<AnyService>>,
     /// The disk outlives the node.
     pub disk: SimDisk,
+    /// `None` if no ghost follows the disk.
+    pub seat: Option<Seat>,
     pub clock: Clock,
     /// The number of times that the member has been started.
     pub incarnation: IncarnationNumber,
@@ -119,6 +122,7 @@ impl Process {
             has_old_binary: None,
             node: None,
             disk: SimDisk::default(),
+            seat: Some(Seat { ghost: SCENARIO_GHOST, member: id }),
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),
             incarnation: 0,
             last_message_before_start: Vec::new(),

@@ -70,8 +70,8 @@ impl World {
     }
 
     pub(super) fn check_rebuild(&mut self) {
-        // The guarantees of a recovery depend on the fault budget, which an unsafe run ignores.
-        if self.scenario.cluster.is_unsafe {
+        // The guarantees of a recovery depend on the fault budget, which unsafe runs and fleets ignore.
+        if self.scenario.cluster.is_unsafe || self.scenario.is_fleet {
             return;
         }
         if let Err(problem) = self.check_unsealed_recovery().and_then(|()| self.check_sealed_recovery()) {

@@ -177,7 +177,6 @@ impl Scheduled {
     /// Converts an item to an input for a node; `None` if the item is not addressed to a member.
     pub fn into_input(self) -> Option<Input> {
         Some(match self {
-            Scheduled::Deliver { from, message, .. } => Input::Peer { from, message },
             Scheduled::Request { connection, request, .. } => Input::Client { connection, request },
             Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
                 Input::ClientClosed { connection }

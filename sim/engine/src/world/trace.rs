@@ -251,10 +251,11 @@ impl World {
         }
     }
 
-    /// Whether `fact` is an acceptance at an index where, according to the ghost, some batch is chosen.
+    /// Whether `fact` is an acceptance at an index where, according to the ghost of `id`, some batch is chosen.
     #[cold]
-    pub(super) fn is_chosen(&mut self, fact: &Fact) -> bool {
-        matches!(fact, Fact::Accepted { index, .. } if self.ghost().is_chosen(*index))
+    pub(super) fn is_chosen(&self, id: NodeId, fact: &Fact) -> bool {
+        let ghost = self.processes[usize::from(id.0)].seat.map(|seat| &self.ghosts[seat.ghost]);
+        matches!((fact, ghost), (Fact::Accepted { index, .. }, Some(ghost)) if ghost.is_chosen(*index))
     }
 
     /// Traces that the acceptance in `fact` completed a phase 2 quorum.

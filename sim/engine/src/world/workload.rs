@@ -289,9 +289,7 @@ impl World {
     /// Panics if the run needs a workload that is not registered, because the run would otherwise pass without testing
     /// anything. Reporting a violation is not enough, because a scenario may expect one.
     pub(super) fn check_required_workloads(&self) {
-        if let Some(name) =
-            self.workloads.registry.first_missing_workload(&self.scenario).filter(|_| !self.scenario.is_fleet)
-        {
+        if let Some(name) = self.workloads.registry.first_missing_workload(&self.scenario) {
             panic!(
                 "the scenario needs the workload {name}, which is not registered in this simulator; \
                  replay it with the `sim` binary"

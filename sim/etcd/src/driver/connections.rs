@@ -200,7 +200,7 @@ impl Driver<'_> {
         match member_end {
             MemberEnd::Closed => return false,
             MemberEnd::Open => {}
-            MemberEnd::New if process.is_running() => {
+            MemberEnd::New if process.serves_clients() => {
                 self.gateway(node).connect(id);
                 self.identify_etcd_connection(node, id, client);
             }

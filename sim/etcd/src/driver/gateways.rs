@@ -232,9 +232,7 @@ impl Driver<'_> {
                 if matches!(request.body, Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. })) {
                     self.world.emit(Kind::OperatorRequested);
                 }
-                self.world.outcome.coverage.record_request(request);
-                self.world.ghost().on_request(id, *connection, request);
-                self.world.emit(Kind::RequestReceived { id, connection: *connection, request });
+                self.world.observe_request(id, *connection, request);
             }
             Input::ClientClosed { connection } => {
                 self.world.emit(Kind::ConnectionClosed { id, connection: *connection })

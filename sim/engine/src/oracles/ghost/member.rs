@@ -94,8 +94,10 @@ pub struct VolatileState {
     pub read_index_covers_before: u64,
     /// The nonce of the latest request for a read index, and the highest index executed anywhere before it.
     pub index_request: Option<((Incarnation, u64), Index)>,
-    /// For each peer: the incarnation whose `Hello` this member has accepted last.
-    pub verified_incarnations: BTreeMap<NodeId, Incarnation>,
+    /// For each peer: the data directory in the last `Hello` that this member has received from it.
+    pub peer_directories: BTreeMap<NodeId, DataDirectoryId>,
+    /// For each peer and data directory: the incarnation whose `Hello` this member has accepted last.
+    pub verified_incarnations: BTreeMap<(NodeId, Option<DataDirectoryId>), Incarnation>,
     /// Pending reads, keyed by connection, tag, and event of arrival. A client that has timed out may retry the same
     /// read, perhaps in another mode.
     reads: BTreeMap<(ConnectionId, u64, u64), PendingRead>,

@@ -336,6 +336,15 @@ impl Ghost {
         }
     }
 
+    /// Takes over the model of a member from the ghost that has followed the member until it learned its cluster.
+    pub fn take_member_from(&mut self, other: &mut Ghost, node: NodeId) {
+        let position = usize::from(node.0);
+        std::mem::swap(&mut self.members[position], &mut other.members[position]);
+        std::mem::swap(&mut self.conduct[position], &mut other.conduct[position]);
+        // The member's model refers to events by their numbers, which must be in the past here too.
+        self.event_count = self.event_count.max(other.event_count);
+    }
+
     /// Called when corrupted bytes of a disk become intact again, so that lost records may reappear. The proved model
     /// has no such step, so the oracle `refinement` stops checking this run.
     pub fn on_disk_made_readable(&mut self) {
@@ -458,6 +467,9 @@ impl Ghost {
 
     /// Records the input of a step that begins at `local_time` on the node's own clock.
     pub fn on_input(&mut self, now: Time, local_time: Time, node: NodeId, input: &Input) {
+        if let Input::Peer { from, message: PeerMessage::Hello(hello) } = input {
+            self.member(node).volatile.peer_directories.insert(*from, hello.directory_id);
+        }
         self.check_conduct(now, node, |conduct, epochs| conduct.on_input(local_time, input, epochs));
     }
 

@@ -141,7 +141,7 @@ impl Ghost {
 
     /// A member must not accept an earlier incarnation of a peer after a later one, because the earlier incarnation may
     /// run on an old copy of the peer's disk, which lacks the peer's latest promises. Incarnations start over in a new
-    /// data directory, so the check skips a peer whose directory joined after the bootstrap.
+    /// data directory, so each directory is checked by itself, and one that joined after the bootstrap is skipped.
     fn check_verified(
         &mut self,
         node: NodeId,
@@ -149,7 +149,9 @@ impl Ghost {
         incarnation: Incarnation,
     ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Promise);
-        let last = self.member(node).volatile.verified_incarnations.insert(peer, incarnation);
+        let volatile = &mut self.member(node).volatile;
+        let directory = volatile.peer_directories.get(&peer).copied();
+        let last = volatile.verified_incarnations.insert((peer, directory), incarnation);
         match last.filter(|last| incarnation < *last && !self.has_joined(peer)) {
             None => Ok(()),
             Some(last) => {

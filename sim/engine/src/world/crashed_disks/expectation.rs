@@ -64,7 +64,7 @@ fn is_tail_predictable(ghost: &Ghost, committed: Index, facts: &[Fact]) -> bool 
 impl World {
     /// `None` if the model lacks one of the legal states, or if a client could not read it.
     pub(super) fn expectation(&self, crash: &Crash) -> Option<Value> {
-        let ghost = self.ghost.as_ref().expect("a run has a ghost from its beginning");
+        let ghost = self.ghost_ref();
         let Crash { durable, unsynced, .. } = crash;
         let written = [&durable.tail[..], unsynced].concat();
         let least = Reach::of(durable.commit_index, &durable.tail);

@@ -12,6 +12,7 @@ mod tests;
 use super::{
     Phase, World,
     disk::{Persistence, SimDisk},
+    ghosts::SCENARIO_GHOST,
     lying_disk::DiskVersion,
 };
 use crate::{
@@ -139,7 +140,7 @@ impl World {
         if self.phase != Phase::Safety {
             return;
         }
-        let ghost = self.ghost.as_ref().expect("a run has a ghost from its beginning");
+        let ghost = &self.ghosts[SCENARIO_GHOST];
         let mut samples = self.crash_samples.take().expect("the run samples crashes");
         for process in self.processes.iter().filter(|process| self.is_exportable(ghost, process.id)) {
             let interrupted = process.disk.in_flight().filter_map(|(_, action)| CrashKind::of_operation(action));

@@ -41,7 +41,7 @@ impl Fault for Reconfigure {
 impl World {
     /// The epoch that the last committed change began. Its number equals the count of committed changes so far.
     pub(in crate::world) fn last_epoch(&self) -> Epoch {
-        self.ghost.as_ref().map_or(Epoch::ZERO, |ghost| ghost.last_epoch())
+        self.ghosts.first().map_or(Epoch::ZERO, |ghost| ghost.last_epoch())
     }
 
     /// Asks a member to change the configuration to these settings. Even a change that alters nothing begins a new

@@ -131,7 +131,7 @@ impl World {
     /// address to a remaining member, because clients may know no other address.
     pub(in crate::world) fn machine_at(&self, id: NodeId) -> NodeId {
         let process = &self.processes[usize::from(id.0)];
-        let is_member = || self.ghost.as_ref().is_none_or(|ghost| ghost.last_members().contains(&id));
+        let is_member = || self.ghost_ref().last_members().contains(&id);
         if process.is_running() && !process.paused || is_member() {
             id
         } else {

@@ -92,9 +92,7 @@ impl World {
             return;
         }
         let Some(request) = self.round_trip(request) else { return };
-        self.outcome.coverage.record_request(&request);
-        self.ghost().on_request(node, OPERATOR_CONNECTION, &request);
-        self.emit(Kind::RequestReceived { id: node, connection: OPERATOR_CONNECTION, request: &request });
+        self.observe_request(node, OPERATOR_CONNECTION, &request);
         self.emit(Kind::OperatorRequested);
         self.step_node(node, Input::Client { connection: OPERATOR_CONNECTION, request }, None);
     }

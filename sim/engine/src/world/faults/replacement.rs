@@ -6,7 +6,6 @@ use super::{Fault, Occurrence};
 use crate::{
     coverage::sometimes,
     oracle::Oracle,
-    oracles::Kind,
     scenario::{Action, Target, faults::AutoReplace},
     world::{World, client::SimClient, trace_event::FaultText},
 };
@@ -96,8 +95,7 @@ impl World {
         };
         for id in requesters.iter().filter(|id| membership.learners.contains_key(id)) {
             if let Ok(Some(change)) = membership.edited(&Edit { replace: NodeSet::only(id), ..Edit::default() }) {
-                self.emit(Kind::ChangeRequested(&change));
-                self.ghost().on_change_requested(&change);
+                self.allow_change(leader, &change);
             }
         }
     }

@@ -162,7 +162,7 @@ mod tests {
         let mut world = World::default();
         world.reset(&text.parse().unwrap());
         world.begin_run();
-        world.run_fleet();
+        world.run_to_end();
         assert_eq!(world.outcome.violation, None);
         let quorums = world.serving_quorums();
         assert_eq!(quorums.len(), 1);

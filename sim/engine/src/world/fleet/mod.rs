@@ -1,9 +1,13 @@
 //! Runs scenarios with the directive `lifecycle`. They simulate a *fleet*: machines with addresses, command lines and
 //! data directories.
 //!
-//! Such a run may have several clusters, forked logs, and two processes of one member. The ghost and the fault budget
-//! assume a single log, so they are disabled. The event queue, disks, partitions, plan and trace are the same as in
-//! other runs.
+//! Such a run may have several clusters, forked logs, and two processes of one member. It has the same event loop and
+//! the same driver as any other run. What differs is how a process starts, and that members are connected by sockets
+//! and their real [`Links`](iosdb_core::links::Links).
+//!
+//! Every cluster has its own ghost. The scenario's clients and their oracles belong to the *scenario's cluster*: the
+//! first one that is bootstrapped with the initial members and without data. The oracles of progress assume that this
+//! cluster survives, so `guarantees` and the operator judge progress instead.
 //!
 //! Machines are numbered with the type [`NodeId`], so here `n2` is the name and the address of a machine, and a
 //! `machine_id` is not a member id. The member that runs on a machine may have another id.
@@ -13,7 +17,9 @@
 //! | `startup` | performs the steps of [`Startup`](iosdb_core::lifecycle::Startup), and takeovers |
 //! | `sockets` | the TCP connections between machines |
 //! | `links` | performs the steps of a process's [`Links`](iosdb_core::links::Links) and [`Gate`] |
-//! | `node` | the loop around a node, and its client |
+//! | `node` | what the driver of a node does in addition |
+//! | `seats` | the ghost of each cluster |
+//! | `probes` | requests to every node, whatever its cluster |
 //! | `operator` | restores service after the plan, by following the remedies of the real diagnosis |
 //! | `polls` | collects the reports for a diagnosis, as seen from one position |
 //! | `procedures` | the commands that an operator can run |
@@ -27,30 +33,37 @@ mod links;
 mod node;
 mod operator;
 mod polls;
+mod probes;
 mod procedures;
 mod rules;
+mod seats;
 mod sockets;
 mod startup;
+
+pub use probes::{PROBE_PREFIX, is_probe};
 
 use super::{
     World,
     disk::SimDisk,
-    scheduled::Scheduled,
-    trace_event::{FaultText, MessageId, TraceEvent},
+    scheduled::{IncarnationNumber, Scheduled},
+    trace_event::{FaultText, MessageId},
 };
 use crate::{
-    choice::Stream,
+    oracles::wall_clocks::START_UNIX_NS,
     outcome::Counter,
     scenario::{
-        Action, Liveness,
+        Action,
         faults::{CommandLine, Mode},
         parse,
     },
     system_under_test::AnyService,
 };
 use iosdb_core::{
-    Addresses, Epoch, Input, Nanos, Node, NodeId, NodeSet, Time, UnixTime,
+    Addresses, ConnectionId, DataDirectoryId, Epoch, Nanos, Node, NodeId, NodeSet, UnixTime,
+    journal::Recovered,
     lifecycle::{Gate, Metadata},
+    links::LinkInput,
+    message::Body,
     recover::identity_in,
     service,
 };
@@ -62,8 +75,6 @@ const TICKS_PER_SECOND: u64 = 4;
 /// The duration of one change to a data directory, or of a restart by a supervisor. A crash may occur between any two
 /// such steps.
 const STEP_TIME: Nanos = Nanos::millis(20);
-/// The time of day at which a run begins.
-const FIRST_UNIX_NS: u64 = 1_800_000_000_000_000_000;
 
 #[derive(Default)]
 pub(super) struct Fleet {
@@ -72,6 +83,14 @@ pub(super) struct Fleet {
     backup: Option<service::Machine<AnyService>>,
     ground_truth: rules::GroundTruth,
     lineage: guarantees::Lineage,
+    ghosts: seats::ClusterGhosts,
+    /// Whether the scenario's clients have been stopped for good, because their oracles cannot follow their cluster.
+    has_stopped_clients: bool,
+    /// The directories whose members were started in order to replace a lost disk automatically.
+    replacing_disks: BTreeSet<DataDirectoryId>,
+    /// Whether any directory has been formatted in order to join a running cluster.
+    has_joiners: bool,
+    probe_count: u64,
 }
 
 /// The state of a machine, apart from its [`Process`](super::process::Process), which holds the node and the journal.
@@ -102,6 +121,7 @@ struct DataDirectory {
     backup: Option<service::Machine<AnyService>>,
     history: rules::DirectoryHistory,
     contacts: guarantees::DirectoryContacts,
+    origin: seats::DirectoryOrigin,
 }
 
 /// The state of the driver in a running process.
@@ -116,6 +136,11 @@ struct Driver {
     /// The node's epoch when the gate last observed it.
     observed_epoch: Epoch,
     ticks: u64,
+    /// Whether the node was in quarantine after its last step.
+    is_quarantined: bool,
+    /// The inputs for the links that the current step of the node has produced.
+    link_inputs: Vec<LinkInput>,
+    recovery_before_bootstrap: Option<Box<Recovered>>,
     contacts: guarantees::ProcessContacts,
     observed: rules::ProcessObservations,
 }
@@ -127,6 +152,7 @@ pub enum FleetStep {
     Tick,
     WakeLinks,
     StoreMetadata,
+    ProbeRequest { connection: ConnectionId, body: Box<Body> },
     Arrive { socket: usize, message_id: MessageId, frame: Box<sockets::Frame> },
 }
 
@@ -140,6 +166,7 @@ impl MachineImage {
 fn addresses_of(machine: NodeId) -> Addresses {
     Addresses {
         peer: Some(machine.to_string()),
+        client: Some(machine.to_string()),
         name: Some(machine.to_string()),
         peer_urls: vec![format!("http://{machine}"), format!("http://{machine}{}", sockets::SECOND_NETWORK_SUFFIX)],
         ..Addresses::default()
@@ -151,8 +178,8 @@ fn machine_at(addresses: &Addresses) -> Option<NodeId> {
 }
 
 impl World {
-    /// Runs the scenario's plan, and then lets the operator restore service.
-    pub(super) fn run_fleet(&mut self) {
+    /// Creates the machines, with empty directories and the command line of an initial member.
+    pub(super) fn create_fleet(&mut self) {
         let members: NodeSet = self.scenario.cluster.initial_members().into_iter().collect();
         let machine = |address| {
             let command = CommandLine { members, ..CommandLine::of(Mode::New) };
@@ -164,54 +191,22 @@ impl World {
             }
         };
         self.fleet = Fleet { machines: self.machine_ids().map(machine).collect(), ..Fleet::default() };
-        while self.outcome.violation.is_none() {
-            if !(self.advance_fleet(self.script.deadline()) || self.script.is_active && self.on_script_deadline()) {
-                break;
-            }
-            self.advance_script();
-        }
-        if let Liveness::StableMembers { within, .. } = self.scenario.liveness
-            && self.outcome.violation.is_none()
-            && !self.is_recording_only()
-        {
-            self.restore_service(within);
-        }
+        self.processes.iter_mut().for_each(|process| process.seat = None);
     }
 
-    /// Processes the next item. Returns false if none is due by `until`.
-    fn advance_fleet(&mut self, until: Time) -> bool {
-        let Some(item) = self.queue.take(until) else {
-            self.queue.advance_to(until);
-            return false;
-        };
-        if self.discard_if_stale(&item) {
-            return true;
-        }
-        self.outcome.events += 1;
-        assert!(self.outcome.events <= self.events_max(), "too many events per simulated second");
-        self.fold_digest(self.now().0 ^ item.fingerprint());
-        match item {
-            Scheduled::PlanLine { line, triggering_node } => self.run_plan_line(line, triggering_node),
-            Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
-            Scheduled::Start { node, incarnation } if self.incarnation_of(node) == incarnation => {
-                _ = self.start_process(node)
+    pub(super) fn run_fleet_step(&mut self, (machine_id, incarnation): (NodeId, IncarnationNumber), step: FleetStep) {
+        match step {
+            FleetStep::Arrive { socket, message_id, frame } => self.on_frame_arrival(socket, message_id, *frame),
+            _ if self.incarnation_of(machine_id) != incarnation || !self.has_process(machine_id) => {}
+            FleetStep::Startup => self.continue_startup(machine_id),
+            FleetStep::WakeLinks => self.wake_links(machine_id),
+            FleetStep::Tick => self.tick_process(machine_id),
+            FleetStep::StoreMetadata => {
+                self.directory(machine_id).metadata =
+                    self.driver(machine_id).gate.as_ref().map(|gate| gate.metadata.clone());
             }
-            Scheduled::EndOfIteration { node } | Scheduled::Timer { node } => self.feed_input(node, Input::Wake),
-            Scheduled::DiskDone { node, op } => self.complete_disk_operation(node.0, op),
-            Scheduled::Fleet { node: (machine_id, incarnation), step } => match step {
-                FleetStep::Arrive { socket, message_id, frame } => self.on_frame_arrival(socket, message_id, *frame),
-                _ if self.incarnation_of(machine_id) != incarnation || !self.has_process(machine_id) => {}
-                FleetStep::Startup => self.continue_startup(machine_id),
-                FleetStep::WakeLinks => self.wake_links(machine_id),
-                FleetStep::Tick => self.tick_process(machine_id),
-                FleetStep::StoreMetadata => {
-                    self.directory(machine_id).metadata =
-                        self.driver(machine_id).gate.as_ref().map(|gate| gate.metadata.clone());
-                }
-            },
-            _ => {}
+            FleetStep::ProbeRequest { connection, body } => self.send_probe_request(machine_id, connection, *body),
         }
-        true
     }
 
     /// Does the periodic work of a process: checks the oracles, maintains connections, and once a second sends
@@ -233,23 +228,9 @@ impl World {
     /// Performs a line of the plan, and returns whether it had an effect. Returns `None` if the action needs no special
     /// handling in a fleet.
     pub(super) fn act_on_fleet(&mut self, action: &Action, target: Option<NodeId>) -> Option<bool> {
-        if let Action::CrashAll(all) = action {
-            return Some(
-                self.machine_ids()
-                    .filter(|machine_id| {
-                        self.kill_process(*machine_id, all.crash_kind.is_power_loss(), all.restart_after)
-                    })
-                    .count()
-                    > 0,
-            );
-        }
         let machine_id = target?;
         let position = usize::from(machine_id.0);
         match action {
-            Action::Crash(crash) => {
-                return Some(self.kill_process(machine_id, crash.crash_kind.is_power_loss(), crash.restart_after));
-            }
-            Action::Restart(_) => return Some(self.start_process(machine_id)),
             Action::Resume(_) => return Some(self.lift_quarantine(machine_id)),
             Action::AddMember(_) | Action::AddLearner(_) => {
                 let promotes = matches!(action, Action::AddMember(_));
@@ -292,58 +273,31 @@ impl World {
     }
 
     fn restore_image(&mut self, machine_id: NodeId, (image, mut disk): (MachineImage, SimDisk)) {
-        self.kill_process(machine_id, true, Some(STEP_TIME));
+        self.crash_member(machine_id, true, Some(STEP_TIME));
         self.fleet.ground_truth.copied_disks.extend(identity_in(&mut disk).map(|identity| identity.directory_id));
         let original = image.address;
         self.fleet.machines[usize::from(machine_id.0)].image = image;
-        self.processes[usize::from(machine_id.0)].disk = disk;
+        self.directory(machine_id).origin.provenance = seats::Provenance::Copied;
+        let process = &mut self.processes[usize::from(machine_id.0)];
+        process.disk = disk;
+        process.seat = None;
         self.trace_machine(machine_id, "copy", || {
             format!("gets a copy of the directory and the command line of {original}")
         });
     }
 
     fn wipe_directory(&mut self, machine_id: NodeId) {
-        self.kill_process(machine_id, false, Some(STEP_TIME));
-        self.processes[usize::from(machine_id.0)].disk.wipe();
+        self.crash_member(machine_id, false, Some(STEP_TIME));
+        let process = &mut self.processes[usize::from(machine_id.0)];
+        process.disk.wipe();
+        process.seat = None;
         *self.directory(machine_id) = DataDirectory::default();
         self.outcome.counters.count(Counter::DisksWiped);
         self.trace_machine(machine_id, "wiped", || "loses its data directory".into());
     }
 
-    /// Crashes the process on a machine. Returns false if there is none.
-    fn kill_process(&mut self, machine_id: NodeId, lost_power: bool, restart_after: Option<Nanos>) -> bool {
-        let had_process = self.has_process(machine_id);
-        if had_process {
-            self.outcome.counters.count(if lost_power { Counter::PowerLosses } else { Counter::ProcessCrashes });
-            self.trace(TraceEvent::Crashed { node: machine_id, lost_power });
-            self.end_process(machine_id, lost_power);
-            self.schedule_after(
-                restart_after,
-                Scheduled::Start { node: machine_id, incarnation: self.incarnation_of(machine_id) },
-            );
-        }
-        had_process
-    }
-
-    fn end_process(&mut self, machine_id: NodeId, lost_power: bool) {
-        let choose = self.choose;
-        let process = &mut self.processes[usize::from(machine_id.0)];
-        process.node = None;
-        process.deadline = None;
-        process.led_view = None;
-        process.device_reads.clear();
-        if lost_power {
-            self.lose_power(machine_id);
-        } else {
-            process.disk.crash_process(|unsynced, steps| {
-                choose.between(
-                    0,
-                    steps as u64,
-                    Stream::TornSectors,
-                    &Self::unsynced_write_rng_key(machine_id, unsynced),
-                ) as usize
-            });
-        }
+    /// Ends the parts of an exiting process that only a fleet has.
+    pub(super) fn end_fleet_process(&mut self, machine_id: NodeId, lost_power: bool) {
         self.close_port(machine_id, lost_power);
         self.fleet.machines[usize::from(machine_id.0)].driver = None;
     }
@@ -365,7 +319,12 @@ impl World {
     }
 
     fn unix_time(&self) -> UnixTime {
-        UnixTime::from_nanos(FIRST_UNIX_NS + self.now().0)
+        UnixTime::from_nanos(self.unix_ns())
+    }
+
+    /// The time of day, which is correct on every machine of a fleet.
+    pub(super) fn unix_ns(&self) -> u64 {
+        START_UNIX_NS.0 + self.now().0
     }
 
     fn machine_ids(&self) -> impl Iterator<Item = NodeId> + use<> {
@@ -384,8 +343,9 @@ impl World {
         &self.fleet.machines[usize::from(machine_id.0)]
     }
 
-    fn has_process(&self, machine_id: NodeId) -> bool {
-        self.machine(machine_id).driver.is_some()
+    /// Whether a process runs on the machine. In a fleet, its node may not be open yet.
+    pub(super) fn has_process(&self, machine_id: NodeId) -> bool {
+        self.node_at(machine_id).is_some() || self.scenario.is_fleet && self.machine(machine_id).driver.is_some()
     }
 
     fn directory(&mut self, machine_id: NodeId) -> &mut DataDirectory {

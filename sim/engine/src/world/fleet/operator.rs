@@ -14,8 +14,9 @@ use super::{
     procedures::member_id_at,
 };
 use crate::{
+    choice::Stream,
     oracle::Oracle,
-    world::{Phase, World, trace_event::TraceEvent},
+    world::{Phase, World, trace_event::TraceEvent, workload::WorldEvent},
 };
 use iosdb_core::{
     ClusterId, ConfiguredRole, Edit, Nanos, NodeId, NodeSet, Reservation, Time, View,
@@ -49,7 +50,7 @@ struct Operator {
 
 impl World {
     /// Heals all faults and runs the operator. Reports a violation unless service is restored within `within`.
-    pub(super) fn restore_service(&mut self, within: Nanos) {
+    pub(in crate::world) fn restore_service(&mut self, within: Nanos) {
         let began = self.now();
         self.outcome.checks.count(Oracle::Liveness);
         self.phase = Phase::Liveness(began + within);
@@ -57,8 +58,7 @@ impl World {
         let mut operator = Operator::default();
         let mut waits_since = began;
         while self.outcome.violation.is_none() {
-            let poll = self.poll(Position::Everywhere);
-            let problems = poll.diagnose();
+            let (poll, problems) = self.diagnose_as_operator();
             let leader = poll.leader();
             if leader.is_some_and(|leader| self.is_service_restored(&poll, leader, began)) {
                 return;
@@ -75,8 +75,29 @@ impl World {
             {
                 waits_since = self.now();
             }
-            self.run_fleet_for(POLL_INTERVAL);
+            self.run_for(POLL_INTERVAL);
         }
+    }
+
+    /// Runs the diagnosis at the position that the seed gives the operator. If the advice there is to look at other
+    /// machines, the operator does so.
+    fn diagnose_as_operator(&mut self) -> (Poll, Vec<Problem>) {
+        let machines = self.initial_machines();
+        let sample = |max: usize, rng_key| self.choose.between(0, max as u64, Stream::OperatorPosition, &[rng_key]);
+        let machine_id = machines.iter().nth(sample(machines.len() - 1, 0) as usize).expect("it is in range");
+        let position = match sample(2, 1) {
+            0 => Position::Everywhere,
+            1 if self.node_at(machine_id).is_some() => Position::Console(machine_id),
+            _ => Position::Client(machine_id),
+        };
+        let poll = self.poll(position);
+        let problems = poll.diagnose();
+        if position == Position::Everywhere || !problems.iter().any(|problem| poll.refers_elsewhere(problem)) {
+            return (poll, problems);
+        }
+        let poll = self.poll(Position::Everywhere);
+        let problems = poll.diagnose();
+        (poll, problems)
     }
 
     /// Heals the network, switches all machines on, and then removes the copies that the plan has put on other
@@ -84,24 +105,21 @@ impl World {
     fn end_faults(&mut self) {
         let nodes = self.machine_ids().collect();
         self.plan.clear();
+        self.liveness.healed_nodes = nodes;
         self.network.heal_permanently(nodes);
+        self.notify_workloads(WorldEvent::WorkMustEnd);
         self.trace(TraceEvent::Healed { nodes });
         for machine_id in nodes.iter() {
             _ = self.incarnation_of(machine_id) > 0 && self.start_process(machine_id);
         }
-        self.run_fleet_for(Nanos::secs(3));
+        self.run_for(Nanos::secs(3));
         for machine_id in nodes.iter() {
             if self.machine(machine_id).image.address != machine_id || self.is_test_copy(machine_id) {
                 self.trace_operator(format!("removes the copy on {machine_id}"));
-                self.kill_process(machine_id, false, None);
+                self.crash_member(machine_id, false, None);
                 self.wipe_directory(machine_id);
             }
         }
-    }
-
-    fn run_fleet_for(&mut self, time: Nanos) {
-        let until = self.now() + time;
-        while self.outcome.violation.is_none() && self.advance_fleet(until) {}
     }
 
     /// Whether the machines of all voters and of all initial members vote, and have served a write that was made after
@@ -127,7 +145,10 @@ impl World {
     fn follow_remedies(&mut self, operator: &mut Operator, poll: &Poll, problems: &[Problem]) {
         let now = self.now();
         let mut earlier = std::mem::take(&mut operator.advised);
-        for problem in problems {
+        // Of the warnings, only wrong addresses matter here: the operator finds each voter by its address.
+        let matters =
+            |problem: &&Problem| problem.is_current || matches!(problem.remedy.step, Step::CorrectAddresses(_));
+        for problem in problems.iter().filter(matters) {
             let Some(machine_id) = poll.subject_of(problem).map(|machine| machine.id) else { continue };
             if operator.advised.contains_key(&machine_id) || operator.joining.contains(machine_id) {
                 continue;
@@ -185,13 +206,24 @@ impl World {
                 let edit = Edit { moves: [(status.node, addresses_of(machine_id))].into(), ..Edit::default() };
                 self.edit_members(leader, &edit, &format!("move member {} to {machine_id}", status.node.0))
             }
+            (Step::CorrectAddresses(corrections), _, Some(status))
+                if status.cluster.is_none() && operator.applied.insert(("correct the list", machine_id, None)) =>
+            {
+                self.correct_member_list(machine_id, corrections);
+                true
+            }
+            (Step::CorrectAddresses(corrections), Some(leader), Some(status))
+                if status.cluster == self.cluster_at(leader) =>
+            {
+                self.update_addresses(leader, corrections)
+            }
             _ => false,
         }
     }
 
     fn stop_member(&mut self, leader: Option<NodeId>, machine_id: NodeId, restart_after: Option<Nanos>) {
         leader.into_iter().for_each(|leader| self.check_advised_stop(leader, machine_id));
-        self.kill_process(machine_id, false, restart_after);
+        self.crash_member(machine_id, false, restart_after);
     }
 
     /// Takes a last resort that concerns one member. All of those need a leader.
@@ -223,7 +255,9 @@ impl World {
         let membership = self.node_at(leader).expect("a leader runs").membership();
         let is_wanted = self.initial_machines().contains(machine_id) || member_id_at(&membership, machine_id).is_some();
         let joins = operator.joins.entry((machine_id, self.cluster_at(leader))).or_default();
-        if !is_wanted || *joins == JOINS_MAX {
+        // A new disk may copy a forked log, as long as the fork is beyond the leader's log and cannot be detected.
+        let is_limited = !self.has_copy(self.cluster_at(leader));
+        if !is_wanted || is_limited && *joins >= JOINS_MAX {
             return false;
         }
         *joins += 1;
@@ -236,15 +270,21 @@ impl World {
     fn add_missing_members(&mut self, operator: &mut Operator, poll: &Poll, leader: NodeId) {
         let Some(membership) = self.node_at(leader).map(|node| node.membership()) else { return };
         for machine_id in self.initial_machines().difference(operator.joining).iter() {
-            let is_learner = poll.report_of(machine_id).is_some_and(|report| {
-                report.status.cluster == self.cluster_at(leader) && report.status.role == ReportedRole::Learner
+            // The cluster may list such a member at a wrong address, or not yet at all. The diagnosis covers both.
+            let takes_part = poll.report_of(machine_id).is_some_and(|report| {
+                let is_voter = membership
+                    .voters
+                    .get(&report.status.node)
+                    .is_some_and(|disk| disk.nonce == self.directory_id_at(machine_id));
+                report.status.cluster == self.cluster_at(leader)
+                    && (is_voter || report.status.role == ReportedRole::Learner)
             });
             let is_reserved = membership
                 .reservations
                 .values()
                 .any(|reservation| machine_at(&reservation.addresses) == Some(machine_id));
             let is_starting = is_reserved && self.has_process(machine_id) && poll.report_of(machine_id).is_none();
-            if member_id_at(&membership, machine_id).is_none() && !is_learner && !is_starting {
+            if member_id_at(&membership, machine_id).is_none() && !takes_part && !is_starting {
                 self.begin_join(operator, leader, machine_id);
             }
         }
@@ -331,7 +371,7 @@ impl World {
         for machine_id in self.machine_ids() {
             if cluster.is_some() && self.cluster_at(machine_id) == cluster {
                 self.trace_operator(format!("switches off {machine_id}, whose cluster it abandons"));
-                self.kill_process(machine_id, false, None);
+                self.crash_member(machine_id, false, None);
                 if self.initial_machines().contains(machine_id) {
                     operator.joining.insert(machine_id);
                 }

@@ -7,7 +7,7 @@ use crate::world::World;
 use iosdb_core::{
     Nanos, NodeId, NodeSet,
     diagnosis::{
-        DirectoryState, Observation, Observations, Problem, Silence, SilenceCause, describe_missing_leader,
+        DirectoryState, Observation, Observations, Problem, Silence, SilenceCause, Step, describe_missing_leader,
         diagnose_cluster, newest_report,
     },
     message::{Report, StartupOptions},
@@ -51,13 +51,11 @@ impl Poll {
         Observations { members: members.collect(), observer: self.observer, configured: None }
     }
 
-    /// The current problems, without the warnings.
+    /// The current problems, followed by the warnings.
     pub(super) fn diagnose(&self) -> Vec<Problem> {
         let observations = self.observations();
         let commit_error = (!observations.has_leader()).then(|| describe_missing_leader(&observations));
-        let mut problems = diagnose_cluster(&observations, commit_error);
-        problems.retain(|problem| problem.is_current);
-        problems
+        diagnose_cluster(&observations, commit_error)
     }
 
     pub(super) fn reports(&self) -> impl Iterator<Item = &Report> + Clone {
@@ -71,6 +69,15 @@ impl Poll {
     /// The machine that `problem` is about.
     pub(super) fn subject_of(&self, problem: &Problem) -> Option<&PolledMachine> {
         problem.member.map(|position| &self.machines[position])
+    }
+
+    /// Whether the remedy of `problem` sends the operator to other machines, because it cannot tell what runs there, or because another cluster has replaced this one.
+    pub(super) fn refers_elsewhere(&self, problem: &Problem) -> bool {
+        let is_unseen =
+            |machine: &PolledMachine| machine.response.as_ref().is_err_and(|silence| silence.directory.is_none());
+        problem.remedy.blind_spot.is_some()
+            || problem.remedy.step == Step::RedirectClients
+            || self.subject_of(problem).is_some_and(is_unseen)
     }
 
     /// The machine of the leader, as `ios status` shows it.
@@ -168,6 +175,7 @@ impl World {
         self.machine(machine_id).driver.as_ref()?.gate.as_ref()?.complete_report(&mut report);
         report.client_addresses =
             node.addresses().into_iter().filter_map(|(id, addresses)| Some((id, addresses.peer?))).collect();
+        report.host.peer_addresses.clone_from(&report.client_addresses);
         report.member_startup_options.insert(node.id(), startup_options.clone());
         report.host.is_durable = true;
         Some(report)

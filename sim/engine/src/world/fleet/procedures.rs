@@ -3,12 +3,16 @@
 
 use super::{addresses_of, machine_at};
 use crate::{
-    scenario::faults::{CommandLine, Mode},
+    scenario::{
+        faults::{CommandLine, Mode},
+        parse,
+    },
     world::{World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    ConfiguredRole, ConnectionId, Edit, Membership, NodeId, NodeSet, Reservation,
-    message::{Admin, Quarantine},
+    ConfiguredRole, Edit, Membership, NodeId, NodeSet, Reservation,
+    diagnosis::AddressCorrection,
+    message::{Admin, ClientRequest, Quarantine},
 };
 
 /// The token with which the operator bootstraps a new cluster. No generated scenario uses it.
@@ -56,6 +60,27 @@ impl World {
         }
     }
 
+    /// Puts other addresses into the list of initial members of a machine, and restarts it.
+    pub(super) fn correct_member_list(&mut self, machine_id: NodeId, corrections: &[AddressCorrection]) {
+        let command = self.machine(machine_id).image.command;
+        let corrected = |(id, listed): (u8, NodeId)| {
+            corrections.iter().find(|correction| correction.node == NodeId(id)).map_or(listed, machine_of)
+        };
+        let members = (0..).zip(command.members.iter()).map(corrected).collect();
+        self.trace_operator(format!("starts {machine_id} with the initial members {members}"));
+        self.start_with_command(machine_id, CommandLine { members, ..command });
+    }
+
+    /// Records the correct addresses of members in the cluster of `leader`.
+    pub(super) fn update_addresses(&mut self, leader: NodeId, corrections: &[AddressCorrection]) -> bool {
+        let moves = corrections.iter().map(|correction| (correction.node, addresses_of(machine_of(correction))));
+        self.edit_members(
+            leader,
+            &Edit { moves: moves.collect(), ..Edit::default() },
+            "correct the addresses of members",
+        )
+    }
+
     pub(super) fn resolve_leader(&self) -> Option<NodeId> {
         let leaders = self.processes.iter().filter(|process| process.led_view.is_some());
         leaders.max_by_key(|process| process.node.as_ref().map(|node| node.status().revision)).map(|process| process.id)
@@ -82,11 +107,9 @@ impl World {
         };
         self.record_removals(leader, edit);
         self.trace_machine(leader, "members", || format!("is asked to {text}"));
-        self.submit_fleet_request(
-            leader,
-            ConnectionId(0),
-            Admin::ChangeMembers { change: Box::new(change), force: true },
-        );
+        self.allow_change(leader, &change);
+        let request = ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change), force: true });
+        self.send_operator_request(leader, request);
         true
     }
 
@@ -105,6 +128,10 @@ impl World {
         self.with_gate(machine_id, |gate, _| gate.metadata.resume());
         true
     }
+}
+
+fn machine_of(correction: &AddressCorrection) -> NodeId {
+    parse::node(&correction.address).expect("an address names a machine")
 }
 
 pub(super) fn member_id_at(membership: &Membership, machine_id: NodeId) -> Option<NodeId> {

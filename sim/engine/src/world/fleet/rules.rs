@@ -11,7 +11,7 @@
 //!   bootstrapped on an empty disk stops once it is reached by the older cluster in which that machine had a vote.
 //! - An incoming connection never replaces the working link to a voter.
 
-use super::{machine_at, startup::Stage};
+use super::{PROBE_PREFIX, is_probe, machine_at, startup::Stage};
 use crate::{coverage::CoveragePoint, oracle::Oracle, system_under_test::AnyService, world::World};
 use iosdb_core::{
     ClusterId, DataDirectoryId, Fault, NodeId, Output, Revision, Time, View,
@@ -26,7 +26,7 @@ const DIAL_TICKS: u32 = 8;
 
 type Keys = BTreeSet<Vec<u8>>;
 
-/// What the simulator knows about the whole fleet. It takes the place of the ghost.
+/// What the simulator knows about the whole fleet. A ghost knows only one cluster.
 #[derive(Default)]
 pub(super) struct GroundTruth {
     /// The disks that were rolled back or cloned.
@@ -76,8 +76,10 @@ impl DirectoryHistory {
     }
 }
 
+/// The keys that probes have written.
 pub(super) fn keys_of(service: &AnyService) -> Keys {
-    service.store().expect("a fleet runs the store").iter().map(|pair| pair.key.to_vec()).collect()
+    let pairs = service.store().expect("a fleet runs the store").iter();
+    pairs.filter(|pair| pair.key.starts_with(PROBE_PREFIX.as_bytes())).map(|pair| pair.key.to_vec()).collect()
 }
 
 impl World {
@@ -256,7 +258,17 @@ impl World {
 
     pub(super) fn check_silence(&mut self, machine_id: NodeId, outputs: &[Output]) {
         let is_silent = outputs.iter().all(|output| match output {
-            Output::Reply { response, .. } => matches!(response, ClientResponse::Rejected { .. }),
+            Output::Reply { connection, response } if is_probe(*connection) => {
+                matches!(response, ClientResponse::Rejected { .. })
+            }
+            // Other clients also ask the member about itself, and end their watches.
+            Output::Reply { response, .. } => !matches!(
+                response,
+                ClientResponse::Registered { .. }
+                    | ClientResponse::Written { .. }
+                    | ClientResponse::Read { .. }
+                    | ClientResponse::Events { .. }
+            ),
             other => !matches!(other, Output::Send { .. } | Output::Newcomer { .. }),
         });
         self.require(Oracle::Lifecycle, is_silent, || format!("{machine_id} sends or serves in quarantine"));

@@ -1,10 +1,13 @@
 //! What a process does before its node opens. Each step changes the directory atomically, and takes time.
 
-use super::{DataDirectory, Driver, FleetStep, STEP_TIME, TICK, addresses_of, rules::DirectoryHistory};
+use super::{
+    DataDirectory, Driver, FleetStep, STEP_TIME, TICK, addresses_of, rules::DirectoryHistory, seats::Provenance,
+};
 use crate::{
     choice::Stream,
     coverage::CoveragePoint,
     oracle::Oracle,
+    oracles::Kind,
     scenario::faults::{CommandLine, Mode},
     system_under_test::AnyService,
     world::{World, trace_event::TraceEvent},
@@ -13,7 +16,7 @@ use iosdb_core::{
     Addresses, Configuration, ConfigurationSpec, DataDirectoryId, DiskAction, Input, Membership, Nanos, Node,
     NodeConfig, NodeId, Options,
     backup::{Restoration, RestoredLeases},
-    journal::{self, UnsealedDisk},
+    journal::{self, Recovered, UnsealedDisk},
     lifecycle::{
         Contents, Gate, Intent, Joiner, Metadata, StartRejection, Startup, Step, Survivor, TakeoverRejection, WhenEmpty,
     },
@@ -43,13 +46,13 @@ pub(super) enum Stage {
     Sealed(Box<Survivor<AnyService>>),
 }
 
-fn genesis_of(metadata: &Metadata) -> Configuration {
+pub(super) fn genesis_of(metadata: &Metadata) -> Configuration {
     Configuration::decode(&metadata.genesis).expect("the metadata has the first configuration")
 }
 
 impl World {
     pub(super) fn start_with_command(&mut self, machine_id: NodeId, command: CommandLine) {
-        self.kill_process(machine_id, false, None);
+        self.crash_member(machine_id, false, None);
         let image = &mut self.fleet.machines[usize::from(machine_id.0)].image;
         let members = if command.members.is_empty() { image.command.members } else { command.members };
         image.command = CommandLine { members, ..command };
@@ -64,7 +67,7 @@ impl World {
     }
 
     /// Starts a process, unless one runs.
-    pub(super) fn start_process(&mut self, machine_id: NodeId) -> bool {
+    pub(in crate::world) fn start_process(&mut self, machine_id: NodeId) -> bool {
         let has_begun = self.begin_process(machine_id);
         if has_begun {
             self.schedule_fleet_step(STEP_TIME, machine_id, FleetStep::Startup);
@@ -96,7 +99,7 @@ impl World {
         });
         let start = StartupProgress { startup, ..StartupProgress::default() };
         self.fleet.machines[usize::from(machine_id.0)].driver = Some(Driver { start, ..Driver::default() });
-        self.processes[usize::from(machine_id.0)].incarnation += 1;
+        self.begin_incarnation(machine_id);
         self.record_start(machine_id);
         self.trace(TraceEvent::Started { node: machine_id, incarnation: self.incarnation_of(machine_id) });
         self.schedule_fleet_step(TICK, machine_id, FleetStep::Tick);
@@ -105,7 +108,7 @@ impl World {
 
     /// Simulates `ios recover takeover` with any loss accepted, followed by a normal start.
     pub(super) fn run_takeover_command(&mut self, machine_id: NodeId) {
-        self.kill_process(machine_id, false, None);
+        self.crash_member(machine_id, false, None);
         self.begin_process(machine_id);
         let delay = self.begin_takeover(machine_id);
         self.schedule_fleet_step(delay, machine_id, FleetStep::Startup);
@@ -195,7 +198,7 @@ impl World {
 
     fn reject_start(&mut self, machine_id: NodeId, reason: String) {
         self.trace(TraceEvent::StartRejected { node: machine_id, reason });
-        self.end_process(machine_id, false);
+        self.terminate_process(machine_id, false, None);
     }
 
     fn generate_nonce(&self, machine_id: NodeId) -> u128 {
@@ -211,14 +214,15 @@ impl World {
         metadata: Metadata,
         history: DirectoryHistory,
     ) {
-        let disk = &mut self.processes[usize::from(machine_id.0)].disk;
-        disk.wipe();
-        actions.into_iter().for_each(|action| disk.apply_now(action));
+        let process = &mut self.processes[usize::from(machine_id.0)];
+        process.seat = None;
+        process.disk.wipe();
+        actions.into_iter().for_each(|action| process.disk.apply_now(action));
         let directory = self.directory(machine_id);
         // A successor knows the addresses that its old disk knew.
         let contacts =
             if metadata.ancestry.ancestors.is_empty() { Default::default() } else { directory.contacts.clone() };
-        *directory = DataDirectory { metadata: Some(metadata), backup: None, history, contacts };
+        *directory = DataDirectory { metadata: Some(metadata), history, contacts, ..DataDirectory::default() };
         self.record_installation(machine_id);
     }
 
@@ -318,6 +322,8 @@ impl World {
             membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).chain([(id, own_addresses)]);
         let history = self.directory(source).history.for_joining_member();
         self.install_data_directory(machine_id, actions, metadata.of_cluster(&genesis, addresses.collect()), history);
+        self.directory(machine_id).origin.provenance = Provenance::Joining;
+        self.fleet.has_joiners = true;
         self.directory(machine_id).contacts.fellows = self.directory(source).contacts.fellows.clone();
         self.trace_machine(machine_id, "joins", || {
             format!("installs an empty disk, to join {source} as member {}", id.0)
@@ -404,18 +410,36 @@ impl World {
         let seed = self.generate_nonce(machine_id) as u64;
         let is_sealed = self.is_sealed(machine_id);
         let process = &mut self.processes[usize::from(machine_id.0)];
-        let id = identity_in(&mut process.disk).expect("the disk is undamaged").node;
+        let identity = identity_in(&mut process.disk).expect("the disk is undamaged");
+        let id = identity.node;
         let mut addresses = BTreeMap::from([(id, own_addresses)]);
         metadata.complete_addresses(id, &mut addresses);
         let replace_after = (command.mode == Mode::Auto).then_some(REPLACE_AFTER);
-        let options = Options { addresses: addresses.clone(), replace_after, ..self.scenario.cluster.options.clone() };
+        self.fleet.replacing_disks.extend(replace_after.map(|_| identity.directory_id));
+        let is_successor = !metadata.ancestry.ancestors.is_empty();
+        let options = Options {
+            addresses: addresses.clone(),
+            replace_after,
+            is_successor,
+            ..self.scenario.cluster.options.clone()
+        };
         let config = NodeConfig { node: id, configuration: genesis_of(&metadata), options };
-        match Node::open(config, AnyService::default(), seed, process.clock.read(now), &mut process.disk) {
+        process.max_feature_level = config.options.level;
+        let local_time = process.clock.read(now);
+        let mut recovered = None;
+        let mut keep_recovered = |result: &Recovered| recovered = Some(Box::new(result.clone()));
+        let service = AnyService::default();
+        match Node::open_with(config, service, seed, local_time, &mut process.disk, Some(&mut keep_recovered)) {
             Err(error) if is_sealed => self.reject_start(machine_id, error.to_string()),
             Err(error) => self.report_violation(Oracle::Health, format!("{machine_id} does not open: {error}")),
             Ok(_) if is_sealed => self.report_violation(Oracle::Lifecycle, format!("{machine_id} opens a sealed disk")),
             Ok(node) => {
                 process.node = Some(node);
+                let recovered = recovered.expect("opening a node always yields a recovery result");
+                self.seat_opened_node(machine_id);
+                self.emit(Kind::MemberStarting(machine_id));
+                self.observe_opened_node(machine_id, local_time, &recovered);
+                self.await_bootstrap(machine_id, recovered);
                 let quarantine = metadata.quarantine.clone();
                 let revision_floor = metadata.revision_floor();
                 self.driver(machine_id).gate = Some(Gate::new(metadata));
