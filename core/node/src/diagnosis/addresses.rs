@@ -5,8 +5,9 @@
 //! its own file has the new address. [`true_address`] weighs the evidence.
 
 use super::{
-    AddressCorrection, AddressKind, Diagnosis, Step,
+    AddressCorrection, AddressKind, Diagnosis, LastResort, Step,
     conditions::{ADDRESS_CHANGED, LISTENS_ON_LOOPBACK},
+    consensus::is_bootstrap_disputed,
     observations::{Subject, most_common},
 };
 use crate::{ids::NodeId, message::Report};
@@ -139,5 +140,8 @@ fn diagnose_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     };
     let corrections: Vec<_> = differences.iter().filter_map(correction).collect();
     let step = if corrections.is_empty() { Step::FindAddress(first.node) } else { Step::CorrectAddresses(corrections) };
-    Some((description, step.into()))
+    // The lists may also differ in their length, or a member may have stored a bootstrap that can never complete.
+    let remedy =
+        if is_bootstrap_disputed(subject.observations) { step.or_else(LastResort::StartOver) } else { step.into() };
+    Some((description, remedy))
 }
