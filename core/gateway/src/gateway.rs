@@ -53,8 +53,8 @@ const UNAUTHENTICATED_EVENT_WORK: Work = 2000;
 const BYTE_WORK: Work = 8;
 /// The work of opening a stream and starting its call. It is spent even if the client cancels the call at once.
 const OPEN_WORK: Work = 10 * work::RESPONSE;
-/// In each round of an iteration, parsing, conversions and calls may each use the budget divided by this number. So
-/// none of them starves the others.
+/// In each round of an iteration, retries, conversions, calls and parsing may each use the budget divided by this
+/// number. So none of them starves the others.
 const ROUND_DIVISOR: usize = 4;
 
 /// An HTTP request outside the etcd API. The driver responds to it with [`Gateway::respond_to`].
@@ -107,8 +107,6 @@ pub struct Gateway {
     active_connections: BTreeSet<ConnectionId>,
     /// The active connections whose input has to wait for its share of the budget. Unauthenticated ones always wait.
     connections_to_parse: FairQueue<(Tenant, ConnectionId)>,
-    /// The work that is left of [`Limits::work_per_turn`] in the driver's current loop iteration.
-    budget: Work,
     connections_with_output: BTreeSet<ConnectionId>,
     /// Connections with messages that wait for [`Protocol::convert_messages`].
     connections_to_convert: FairQueue<(Tenant, ConnectionId)>,
@@ -145,7 +143,6 @@ impl Gateway {
             connections: BTreeMap::new(),
             active_connections: BTreeSet::new(),
             connections_to_parse: FairQueue::default(),
-            budget: limits.work_per_turn as Work,
             connections_with_output: BTreeSet::new(),
             connections_to_convert: FairQueue::default(),
             connection_memory: 0,
@@ -732,18 +729,11 @@ impl Gateway {
 
     /// Advances connections and calls, up to [`Limits::work_per_turn`]. See also [`Gateway::is_active`].
     pub fn run_iteration(&mut self, now: Time, member: MemberStatus) {
-        self.renew_budget();
-        self.continue_iteration(now, member);
+        self.run_within(now, member, self.limits.work_per_turn as Work);
     }
 
-    /// Begins a new iteration, with the whole of [`Limits::work_per_turn`].
-    pub fn renew_budget(&mut self) {
-        self.budget = self.limits.work_per_turn as Work;
-    }
-
-    /// Like [`Gateway::run_iteration`], with the budget that is left since [`Gateway::renew_budget`]. It suits a driver
-    /// that runs the gateway both before and after its node in one loop iteration.
-    pub fn continue_iteration(&mut self, now: Time, member: MemberStatus) {
+    /// Like [`Gateway::run_iteration`], for a driver that has a budget of its own. Returns the work.
+    pub fn run_within(&mut self, now: Time, member: MemberStatus, budget: Work) -> Work {
         let was_started = self.calls.has_member_started();
         self.calls.advance_time_and_status(now, member);
         // The member has entered quarantine. Close its connections, because a client's load balancer skips a member
@@ -751,32 +741,31 @@ impl Gateway {
         if was_started && !self.calls.has_member_started() {
             self.end_connections(now);
         }
-        self.run_rounds(now);
+        self.run_rounds(now, budget)
     }
 
     /// The part of [`Gateway::run_iteration`] that needs no member status. The driver calls it directly while the
     /// member is starting. During that time, calls are rejected, and HTTP/2 connections are closed.
     pub fn run_iteration_while_starting(&mut self, now: Time) {
-        self.renew_budget();
-        self.run_rounds(now);
+        self.run_rounds(now, self.limits.work_per_turn as Work);
     }
 
-    /// Runs rounds until no work is left, or the budget is used up. A round that begins without any budget only
-    /// delivers the output that is ready.
-    fn run_rounds(&mut self, now: Time) {
+    /// Runs rounds until no work is left, or `budget` is used up. Returns the work. A round that begins without any
+    /// budget only delivers the output that is ready.
+    fn run_rounds(&mut self, now: Time, budget: Work) -> Work {
         self.call_counts.now = now;
         self.calls.advance_revision_floor(now);
+        let mut total = 0;
         loop {
-            let share = self.budget.min(self.limits.work_per_turn.div_ceil(ROUND_DIVISOR) as Work);
-            let work = self.convert_messages(share) + self.calls.run(share);
+            let share = (budget - total).min(self.limits.work_per_turn.div_ceil(ROUND_DIVISOR) as Work);
+            let work = self.calls.run_sessions(share) + self.convert_messages(share) + self.calls.run(share);
             self.deliver_outputs();
             let work = work + self.advance_connections(now, share);
-            self.budget = self.budget.saturating_sub(work);
-            if work == 0 || self.budget == 0 {
-                break;
+            total += work;
+            if self.reached_limits.record("work_per_turn", total >= budget) || work == 0 {
+                return total;
             }
         }
-        self.reached_limits.record("work_per_turn", self.budget == 0);
     }
 
     /// Advances the active connections, and returns the work. Those with input share `budget`, tenant by tenant.

@@ -89,8 +89,9 @@ pub struct Limits {
     /// Maximum number of ended watches that a stream remembers, so that their client can still cancel them.
     pub ended_watches_max: usize,
     /// The [work](iosdb_core::work) budget of one iteration. It covers all work of the gateway: parsing, gzip and JSON,
-    /// calls, and output. The last round of an iteration may exceed it. An iteration must be short, because no
-    /// heartbeat is sent during it, and a CPU limit of 0.05 cores makes it twenty times as long.
+    /// calls, retries, and output. The last round of an iteration may exceed it. An iteration must be short, because no
+    /// heartbeat is sent during it, and a CPU limit of 0.05 cores makes it twenty times as long. With
+    /// [`crate::Gateway::run_within`], this limit only determines the size of the steps.
     pub work_per_turn: usize,
 }
 

@@ -44,28 +44,6 @@ pub fn thread_cpu_time() -> Nanos {
     Nanos(read_ns(ClockId::ThreadCPUTime))
 }
 
-/// Limits the CPU time of a loop whose steps vary widely in cost, such as the steps of TLS handshakes.
-#[derive(Debug)]
-pub struct CpuBudget {
-    limit: Nanos,
-    /// The thread's CPU time when the first step began.
-    started_at: Option<Nanos>,
-}
-
-impl CpuBudget {
-    pub fn new(limit: Nanos) -> Self {
-        Self { limit, started_at: None }
-    }
-
-    /// Call this before each step, and skip the step if the result is false. The first call always returns true. Each
-    /// call makes a system call.
-    pub fn begin_step(&mut self) -> bool {
-        let now = thread_cpu_time();
-        let started_at = self.started_at.get_or_insert(now);
-        now.0 - started_at.0 <= self.limit.0
-    }
-}
-
 /// CPU time used by all threads of this process.
 pub fn process_cpu_time() -> Nanos {
     Nanos(read_ns(ClockId::ProcessCPUTime))

@@ -28,9 +28,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const BACKLOG: i32 = 1024;
 /// How long to pause after `accept` has failed, usually for lack of file descriptors.
 const ACCEPT_BACKOFF: Nanos = Nanos::millis(100);
-/// Maximum number of connections accepted in one loop iteration. Each takes tens of microseconds, during which the
+/// Maximum number of connections accepted on a socket in one call. Each takes tens of microseconds, during which the
 /// existing connections have to wait.
-const ACCEPTS_PER_ITERATION: usize = 16;
+const ACCEPTS_PER_CALL: usize = 16;
 /// The address of both ends of a Unix socket, so that the rules for loopback apply to it.
 const UNIX_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -248,7 +248,7 @@ impl Listener {
     /// Accepts connections on the socket with this index. Returns when to accept on it again, or `None` if no
     /// connection is waiting.
     fn accept_at(&mut self, index: usize, now: Time, accepted: &mut Vec<(Pipe, SocketAddr)>) -> Option<Time> {
-        for _ in 0..ACCEPTS_PER_ITERATION {
+        for _ in 0..ACCEPTS_PER_CALL {
             let (socket, scheme) = &self.sockets[index];
             match socket.accept() {
                 Ok((pipe, address)) => match self.configure_pipe(pipe, *scheme) {
@@ -354,11 +354,11 @@ mod tests {
     fn an_iteration_accepts_a_limited_number_of_connections() {
         let mut listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
         let address = listener.address().unwrap();
-        let clients: Vec<_> = (0..ACCEPTS_PER_ITERATION + 3).map(|_| TcpStream::connect(address).unwrap()).collect();
+        let clients: Vec<_> = (0..ACCEPTS_PER_CALL + 3).map(|_| TcpStream::connect(address).unwrap()).collect();
         let first = listener.accept(Time(1));
         assert_eq!(
             (first.len(), listener.deadline()),
-            (ACCEPTS_PER_ITERATION, Some(Time::ZERO)),
+            (ACCEPTS_PER_CALL, Some(Time::ZERO)),
             "the remaining connections are due at once"
         );
         assert_eq!((listener.accept(Time(1)).len(), listener.deadline()), (3, None));

@@ -23,8 +23,8 @@ const IOVECS_MAX: usize = 64;
 const COALESCE_MAX: usize = 1 << 10;
 /// Once all data is sent, the buffer for small chunks is freed if its capacity exceeds this.
 const RETAINED_MAX: usize = 8 << 10;
-/// Maximum bytes read from one connection in one loop iteration, so that a busy connection cannot starve others.
-const READ_PER_ITERATION_MAX: usize = 256 << 10;
+/// Maximum bytes read from one connection in one call, so that a busy connection cannot starve others.
+const READ_PER_CALL_MAX: usize = 256 << 10;
 /// The first byte of a TLS handshake. No other protocol on the ports of Ios begins with this byte.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
@@ -211,14 +211,14 @@ impl Pipe {
     }
 
     /// Passes available data to `consume`, and subtracts the number of bytes read from `budget`. Stops after about
-    /// `budget` or `READ_PER_ITERATION_MAX` bytes, whichever is less.
+    /// `budget` or `READ_PER_CALL_MAX` bytes, whichever is less.
     pub fn read_with_budget<E: From<PipeError>>(
         &mut self,
         budget: &mut usize,
         scratch: &mut [u8],
         mut consume: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let stop_at = budget.saturating_sub(READ_PER_ITERATION_MAX);
+        let stop_at = budget.saturating_sub(READ_PER_CALL_MAX);
         while *budget > stop_at
             && let Some(length) = self.read(scratch)?
         {

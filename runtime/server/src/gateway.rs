@@ -9,6 +9,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, Credentials, Input, Time,
     message::{ClientRequest, ClientResponse},
+    work::Work,
 };
 use std::collections::{BTreeSet, VecDeque};
 
@@ -46,8 +47,10 @@ pub trait Gateway: Calls {
     fn end_of_input(&mut self, _id: ConnectionId) {}
     fn disconnect(&mut self, id: ConnectionId);
 
-    /// Checks the password of a native connection. [`Gateway::serve`] returns the result.
+    /// Checks the password of a native connection. [`Gateway::take_logins`] returns the result.
     fn log_in(&mut self, id: ConnectionId, remote: RemoteClient, credentials: Credentials);
+    /// The logins that [`Gateway::serve`] has finished.
+    fn take_logins(&mut self) -> Vec<LoginResult>;
 
     /// Whether all traffic of native connections goes to [`Gateway::intercept`]. The server calls this only once.
     fn injects_faults(&self) -> bool {
@@ -83,10 +86,8 @@ pub trait Gateway: Calls {
     fn needs_diagnostics(&self) -> bool {
         false
     }
-    /// Advances all requests, and appends inputs for the node to `inputs`.
-    fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<LoginResult>;
-    /// Ends a loop iteration. All calls of `serve` in one iteration share one budget of work.
-    fn renew_budget(&mut self) {}
+    /// Advances the requests until `budget` is used up, and appends inputs for the node to `inputs`. Returns the work.
+    fn serve(&mut self, now: Time, status: NodeStatus, budget: Work, inputs: &mut VecDeque<Input>) -> Work;
     /// Called instead of `serve` until the node is open. With `lacks_data`, the member is waiting to join a cluster.
     fn serve_without_node(&mut self, _now: Time, _lacks_data: bool) {}
     fn on_node_response(&mut self, _now: Time, _local: ConnectionId, _response: ClientResponse) {}
@@ -167,7 +168,11 @@ impl Gateway for NativeOnly {
         !self.logins.is_empty()
     }
 
-    fn serve(&mut self, _: Time, _: NodeStatus, _: &mut VecDeque<Input>) -> Vec<LoginResult> {
+    fn serve(&mut self, _: Time, _: NodeStatus, _: Work, _: &mut VecDeque<Input>) -> Work {
+        0
+    }
+
+    fn take_logins(&mut self) -> Vec<LoginResult> {
         std::mem::take(&mut self.logins)
     }
 }

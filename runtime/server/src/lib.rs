@@ -21,6 +21,7 @@
 //! protocols, as `iosdb-store-server` adds HTTP and etcd for the store.
 
 mod audit_log;
+mod budget;
 mod certificates;
 mod clients;
 mod condition_monitor;

@@ -2,7 +2,7 @@
 //! name may take minutes. During that time, health checks must see that the process is alive but not ready. All other
 //! requests are rejected.
 
-use crate::{clients::Clients, gateway::Scope};
+use crate::{budget::Budget, clients::Clients, gateway::Scope};
 use iosdb_net::{
     Listener,
     clock::{Clock, until},
@@ -69,6 +69,7 @@ fn serve(
     new_listeners: &Receiver<Option<(Listener, Scope)>>,
 ) -> io::Result<()> {
     let mut clock = Clock::default();
+    let mut budget = Budget::default();
     let mut events = Events::with_capacity(64);
     // This queue stays empty, because no request is admitted.
     let mut inputs = VecDeque::new();
@@ -78,7 +79,8 @@ fn serve(
             clients.listen(listener, scope, poll.registry())?;
         }
         let now = clock.now();
-        clients.receive(now, poll.registry(), &mut inputs);
+        budget.begin_iteration(now);
+        clients.receive(now, poll.registry(), &mut budget, &mut inputs);
         clients.serve_without_node(now);
         clients.flush(now, &mut inputs);
         clients.poll(poll, &mut events, clients.deadline().map(|deadline| until(clock.now(), deadline)))?;

@@ -173,7 +173,7 @@ impl Calls {
         let shared = self.shared.borrow();
         !self.ready.is_empty()
             || !shared.outputs.is_empty()
-            || shared.sessions.has_output()
+            || shared.sessions.has_work()
             || !shared.passwords.done.is_empty()
     }
 
@@ -230,7 +230,7 @@ impl Calls {
                 StoreRequest { execution_mode: ExecutionMode::Write, caller, payload, deadline, is_urgent: true };
             shared.sessions.submit(now, id, request);
         }
-        shared.sessions.wake(now);
+        shared.sessions.queue_due(now);
         if shared.passwords.deadline.is_some_and(|at| at <= now) {
             shared.passwords.advance(now);
         }
@@ -285,6 +285,12 @@ impl Calls {
             .chain([shared.passwords.deadline, self.unavailability_wakeup(), shared.floor.deadline()])
             .flatten()
             .min()
+    }
+
+    /// Lets the sessions retry requests and handle their timers, until `budget` is used up. Returns the work.
+    pub fn run_sessions(&mut self, budget: Work) -> Work {
+        let shared = &mut *self.shared.borrow_mut();
+        shared.sessions.run(shared.now, budget)
     }
 
     /// Polls calls until none is ready, or `budget` is used up. Returns the work.

@@ -10,6 +10,10 @@
 //! rejected because of an alarm or the quota is sent once more, after a linearizable read has brought that state up to
 //! date. This is safe because the first attempt is known not to be executed. The second rejection is final.
 //!
+//! A client can make the sessions retry tens of thousands of requests without sending anything more, for example by
+//! exceeding its rate limit. So a session passes retries to the node only in its *turn*, and turns are limited by the
+//! gateway's budget and shared fairly among the tenants.
+//!
 //! Requests about the member itself need no session. They use the [`DIRECT_CONNECTION`]. Watches need no session
 //! either: each call (RPC) has its own [connection](watch_connection) for its watches, so that the node can pause all
 //! watches of the call together.
@@ -25,8 +29,9 @@ use iosdb_core::{
     Caller, ConnectionId, Input, Time,
     audit::{self, AuditResult},
     client::{ClientInput, ExecutionMode, OperationId, Outcome, WhyNotDone},
-    fair::{Shares, Tenant, has_capacity},
+    fair::{FairQueue, Shares, Tenant, has_capacity},
     message::{ClientRequest, ClientResponse, ReadMode, Rejection},
+    work::{self, Work},
 };
 use iosdb_store::{Transaction, encode_list};
 use session::{Outbox, Session};
@@ -90,6 +95,8 @@ pub(crate) struct Sessions {
     pool: Vec<Session>,
     /// For each session: the tenant of its last request, and whether that request was urgent.
     tenant_and_urgency: Vec<(Tenant, bool)>,
+    /// The indexes of the sessions that wait for their turn.
+    turns: FairQueue<(Tenant, usize)>,
     limits: Limits,
     reached_limits: ReachedLimits,
     seed: u64,
@@ -108,6 +115,7 @@ impl Sessions {
         Self {
             pool: Vec::new(),
             tenant_and_urgency: Vec::new(),
+            turns: FairQueue::default(),
             limits,
             reached_limits,
             seed,
@@ -118,15 +126,43 @@ impl Sessions {
         }
     }
 
-    /// When [`Sessions::wake`] is due.
+    /// When [`Sessions::queue_due`] must be called.
     pub fn deadline(&self) -> Option<Time> {
-        self.pool.iter().filter_map(Session::deadline).min()
+        self.pool.iter().filter(|session| !session.waits_for_turn).filter_map(Session::deadline).min()
     }
 
-    /// Retries requests, and ends those that have timed out.
-    pub fn wake(&mut self, now: Time) {
-        for session in self.pool.iter_mut().filter(|session| session.deadline().is_some_and(|at| at <= now)) {
-            session.step(now, ClientInput::Wake, &mut self.outbox);
+    /// Makes the sessions with an expired timer wait for [`Sessions::run`].
+    pub fn queue_due(&mut self, now: Time) {
+        for index in 0..self.pool.len() {
+            if !self.pool[index].waits_for_turn && self.pool[index].is_due(now) {
+                self.queue_turn(index);
+            }
+        }
+    }
+
+    /// Lets the waiting sessions retry their requests and end those that have timed out, tenant by tenant, until
+    /// `budget` is used up. Returns the work.
+    pub fn run(&mut self, now: Time, budget: Work) -> Work {
+        let mut total = 0;
+        while let Some((tenant, index)) = self.turns.pop_front_if(|_| total < budget) {
+            let work = self.pool[index].take_turn(now, &mut self.outbox);
+            self.queue_turn_if_holding(index);
+            self.turns.charge(tenant, work::as_bytes(work));
+            total += work;
+        }
+        total
+    }
+
+    fn queue_turn(&mut self, index: usize) {
+        let (tenant, _) = self.tenant_and_urgency[index];
+        self.pool[index].waits_for_turn = true;
+        self.turns.push_back(tenant, 1, (tenant, index));
+    }
+
+    /// Called after each step of a session, because any step may start retries.
+    fn queue_turn_if_holding(&mut self, index: usize) {
+        if self.pool[index].is_holding() && !self.pool[index].waits_for_turn {
+            self.queue_turn(index);
         }
     }
 
@@ -135,7 +171,7 @@ impl Sessions {
         self.queue_input(Input::Client { connection, request });
     }
 
-    /// Passes an input to the node, after all earlier requests.
+    /// Passes an input to the node, after all earlier ones that bypass the sessions.
     pub fn queue_input(&mut self, input: Input) {
         self.outbox.inputs.push(input);
     }
@@ -167,6 +203,7 @@ impl Sessions {
         let session_of_write = self.writes.get(&id).map(|(index, _)| *index);
         if let Some(index) = session_of_write.or(submission.0) {
             self.pool[index].withdraw(now, id, &mut self.outbox);
+            self.queue_turn_if_holding(index);
         }
     }
 
@@ -211,6 +248,7 @@ impl Sessions {
         let input =
             ClientInput::Submit { operation: OperationId(id.0), execution_mode, caller, payload, deadline, is_urgent };
         self.pool[index].step(now, input, &mut self.outbox);
+        self.queue_turn_if_holding(index);
         Submission(Some(index))
     }
 
@@ -220,10 +258,12 @@ impl Sessions {
         let outstanding = |index: usize| self.pool.get(index).map_or(0, Session::outstanding);
         let has_same_tenant_and_urgency = |index: &usize| self.tenant_and_urgency[*index] == (tenant, is_urgent);
         let accepts_request = |index: &usize| is_urgent || outstanding(*index) < self.limits.session_requests_max;
+        // A session that still waits in the queue of its last tenant would delay the next one.
+        let is_free = |index: &usize| outstanding(*index) == 0 && !self.pool[*index].waits_for_turn;
         let first = if is_urgent { URGENT_SESSION } else { URGENT_SESSION + 1 };
         let candidates = first..self.pool.len().max(first);
         let found = candidates.clone().filter(has_same_tenant_and_urgency).find(accepts_request);
-        found.or_else(|| candidates.clone().find(|index| outstanding(*index) == 0)).or_else(|| {
+        found.or_else(|| candidates.clone().find(is_free)).or_else(|| {
             let tenant_sessions = candidates.clone().filter(has_same_tenant_and_urgency).count();
             let total = candidates.end.saturating_sub(1);
             // With more tenants than sessions, some tenants have to share a session.
@@ -237,6 +277,7 @@ impl Sessions {
     pub fn receive(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
         if let Some(index) = self.index_of(connection) {
             self.pool[index].receive(now, response, &mut self.outbox);
+            self.queue_turn_if_holding(index);
         }
     }
 
@@ -244,6 +285,7 @@ impl Sessions {
     pub fn handle_close(&mut self, now: Time, connection: ConnectionId) {
         if let Some(index) = self.index_of(connection) {
             self.pool[index].handle_close(now, &mut self.outbox);
+            self.queue_turn_if_holding(index);
         }
     }
 
@@ -260,9 +302,9 @@ impl Sessions {
         audit::require(self.writes.len() <= pending, "a write that has ended is still kept")
     }
 
-    /// Whether there are outcomes to take, or inputs for the node.
-    pub fn has_output(&self) -> bool {
-        !self.outbox.inputs.is_empty() || !self.outbox.outcomes.is_empty()
+    /// Whether there are outcomes to take, inputs for the node, or sessions that wait for their turn.
+    pub fn has_work(&self) -> bool {
+        !self.outbox.inputs.is_empty() || !self.outbox.outcomes.is_empty() || !self.turns.is_empty()
     }
 
     pub fn take_inputs(&mut self, node: &mut impl Extend<Input>) {
@@ -376,7 +418,8 @@ mod tests {
         });
         assert_eq!(is_rejected, [false, false, true, false]);
         let now = Time::ZERO + Nanos::secs(6);
-        sessions.wake(now);
+        sessions.queue_due(now);
+        sessions.run(now, Work::MAX);
         assert_eq!((std::iter::from_fn(|| sessions.next_outcome(now)).count(), sessions.large_bytes.total()), (3, 0));
     }
 
@@ -391,7 +434,8 @@ mod tests {
         assert_eq!(sessions.next_outcome(Time(4)), None);
 
         let now = Time::ZERO + Nanos::secs(1);
-        sessions.wake(now);
+        sessions.queue_due(now);
+        sessions.run(now, Work::MAX);
         let (second, _) = sent_read(&mut sessions);
         assert!(first.is_local() && second.is_local() && second != first);
         sessions.receive(now, second, response());

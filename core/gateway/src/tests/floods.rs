@@ -1,10 +1,10 @@
 //! Tests that limit the work and the memory that one client can cause in `h2` and `hyper`.
 
 use super::{CONNECTION, World, users::world_with_auth};
-use crate::messages::etcdserverpb::PutRequest;
+use crate::{Limits, messages::etcdserverpb::PutRequest};
 use bytes::Bytes;
 use http::Response;
-use iosdb_core::{Caller, ConnectionId, message::Body};
+use iosdb_core::{Caller, ConnectionId, message::Body, work::Work};
 
 const FLOOD: ConnectionId = ConnectionId(100);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -167,8 +167,10 @@ fn calls_that_are_cancelled_at_once_are_started_over_many_iterations() {
     let mut started = 0;
     while world.gateway.is_active() {
         // A server runs the gateway up to four times in one iteration of its loop.
-        world.gateway.renew_budget();
-        (0..4).for_each(|_| world.gateway.continue_iteration(world.now, world.member()));
+        let mut budget = Limits::default().work_per_turn as Work;
+        for _ in 0..4 {
+            budget = budget.saturating_sub(world.gateway.run_within(world.now, world.member(), budget));
+        }
         world.serve_requests();
         let total = started_calls(world);
         // The budget pays for about 350 calls, and the last 16 KiB that are parsed may add 390.

@@ -15,6 +15,7 @@ mod leases;
 mod limits;
 mod locks;
 mod members;
+mod retries;
 mod tokens;
 mod transactions;
 mod transport;

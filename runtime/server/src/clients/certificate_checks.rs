@@ -1,15 +1,13 @@
 //! Closes client connections whose certificate has expired, is revoked, or comes from a CA that is no longer trusted.
 
 use super::Clients;
+use crate::budget::Share;
 use iosdb_core::{ConnectionId, Input, Nanos, Time};
-use iosdb_net::clock::{CpuBudget, unix_seconds};
+use iosdb_net::clock::unix_seconds;
 use std::collections::VecDeque;
 
 /// Interval between scans of the whole connection table for certificates that need rechecking.
 const SCAN_INTERVAL: Nanos = Nanos::secs(1);
-/// No further check begins in a loop iteration once the checks have taken this much CPU time. The limit keeps an
-/// iteration short: after a certificate reload, all TLS connections need a check, and each check verifies a chain.
-const CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
 
 #[derive(Default)]
 pub(super) struct CertificateChecks {
@@ -31,7 +29,9 @@ impl CertificateChecks {
 }
 
 impl Clients {
-    pub(super) fn check_certificates(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
+    /// After a certificate reload, all TLS connections need a check, and each check verifies a chain. So the checks may
+    /// take many iterations.
+    pub(super) fn check_certificates(&mut self, now: Time, share: &mut Share, inputs: &mut VecDeque<Input>) {
         if self.certificate_checks.deadline().is_none_or(|deadline| deadline > now) {
             return;
         }
@@ -47,8 +47,7 @@ impl Clients {
                 }
             }
         }
-        let mut cpu_budget = CpuBudget::new(CPU_TIME_PER_ITERATION);
-        while let Some(id) = self.certificate_checks.to_recheck.pop_if(|_| cpu_budget.begin_step()) {
+        while let Some(id) = self.certificate_checks.to_recheck.pop_if(|_| share.begin_step()) {
             let Some(connection) = self.table.get_mut(id) else { continue };
             let Some(Err(reason)) = connection.pipe.tls().map(|tls| tls.recheck_certificate(unix_seconds)) else {
                 continue;

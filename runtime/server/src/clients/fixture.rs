@@ -173,7 +173,7 @@ impl Fixture {
         let mut events = Events::with_capacity(1024);
         self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
         events.iter().for_each(|event| self.clients.record_readiness(EventSource::from_token(event.token()), event));
-        self.clients.receive(self.now, self.poll.registry(), &mut self.inputs);
+        self.clients.receive(self.now, self.poll.registry(), &mut Budget::without_clock(), &mut self.inputs);
         while let Some(detail) = self.clients.needs_status(self.now) {
             let member = MemberStatus {
                 memory: Default::default(),
@@ -188,8 +188,8 @@ impl Fixture {
                 unix_ns: 0,
             };
             let diagnostics = (detail == StatusDetail::Diagnostics).then(|| Box::new(self.diagnostics()));
-            self.clients.gateway.renew_budget();
-            self.clients.serve(self.now, NodeStatus { member, diagnostics }, &mut self.inputs);
+            let budget = &mut Budget::without_clock();
+            self.clients.serve(self.now, NodeStatus { member, diagnostics }, budget, &mut self.inputs);
         }
         self.clients.flush(self.now, &mut self.inputs);
     }

@@ -7,8 +7,8 @@
 //! The core's [`Table`] decides on all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte.
 //! The methods in this file are the interface for the event loop, and exchange only types of [`crate::seam`] with it.
 //!
-//! Every loop iteration serves the other members before the clients. To stay short, an iteration limits how many
-//! connections it accepts or closes, how many TLS handshakes it advances, and how much it [reads](receive).
+//! Every loop iteration serves the other members before the clients. The work for clients is limited by the
+//! iteration's [`Budget`].
 
 mod certificate_checks;
 mod connection;
@@ -28,6 +28,7 @@ pub use workers::THREADS_MAX;
 pub(crate) use workers::Workers;
 
 use crate::{
+    budget::{Activity, Budget},
     certificates::PortCertificates,
     gateway::{Gateway, LoginResult, Scope, Traffic},
     metrics::{Counter, Registry},
@@ -262,8 +263,12 @@ impl Clients {
     }
 
     /// Advances the HTTP and gRPC requests. This method and the following ones append inputs for the node to `inputs`.
-    pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) {
-        let logins = self.gateway.serve(now, status, inputs);
+    pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, budget: &mut Budget, inputs: &mut VecDeque<Input>) {
+        budget.spend(Activity::Gateway, |share| {
+            let work = self.gateway.serve(now, status, share.left(), inputs);
+            share.charge(work);
+        });
+        let logins = self.gateway.take_logins();
         self.finish_logins(now, logins, inputs);
         if self.is_intercepted {
             self.deliver_released(now, inputs);

@@ -8,25 +8,23 @@ use super::{
     unauthenticated,
 };
 use crate::{
+    budget::{Activity, Budget, Share},
     gateway::{Gateway, Scope},
     source::EventSource,
 };
-use iosdb_core::{Caller, ConnectionId, Input, Time, connections::Connection as _, wire::FrameError};
-use iosdb_net::{PipeError, ReadBuffer, StreamError, clock::CpuBudget};
+use iosdb_core::{Caller, ConnectionId, Input, Time, connections::Connection as _, wire::FrameError, work::Work};
+use iosdb_net::{PipeError, ReadBuffer, StreamError};
 use mio::Registry;
 use std::collections::VecDeque;
 
-/// Maximum bytes read from all clients in one loop iteration. The last read may overshoot it.
-const READ_BYTES_PER_ITERATION: usize = 1 << 20;
+/// The estimated work for each byte that is read, which allows 1 MiB in one loop iteration.
+const BYTE_WORK: Work = 2;
 /// The size of one read.
 const READ_BYTES: usize = 32 << 10;
 /// The fixed cost of each native request and of each read, in bytes. It is charged in addition to their length.
 pub(super) const REQUEST_BYTES: usize = 256;
 /// A byte of HTTP costs this many times as much as a native byte, because a dozen bytes can open a stream.
 const HTTP_WEIGHT: usize = 16;
-/// Maximum number of deadlines handled in one loop iteration. A limit is needed because many connections may be opened
-/// together, and then they also time out together.
-const DEADLINES_PER_ITERATION: usize = 64;
 const ROOT_USER: &str = "root";
 
 /// Limits the unsent bytes that the kernel buffers for a client that does not read. The kernel's default limit is 4
@@ -43,26 +41,15 @@ fn limit_unsent(_pipe: &mut iosdb_net::Pipe) -> std::io::Result<()> {
 impl Clients {
     /// Accepts connections, handles timeouts, and reads. Native requests are appended to `inputs`; HTTP and gRPC
     /// requests wait for [`Clients::serve`].
-    pub(crate) fn receive(&mut self, now: Time, poll: &Registry, inputs: &mut VecDeque<Input>) {
+    pub(crate) fn receive(&mut self, now: Time, poll: &Registry, budget: &mut Budget, inputs: &mut VecDeque<Input>) {
         self.accept(now, poll, inputs);
-        for _ in 0..DEADLINES_PER_ITERATION {
-            let Some(id) = self.table.next_due(now) else { break };
-            if let Some(eviction) = self.table.handle_deadline(now, id, &mut *self.gateway) {
-                self.evict(now, eviction, inputs);
-            }
-        }
-        self.check_certificates(now, inputs);
+        budget.spend(Activity::ConnectionChecks, |share| {
+            self.handle_deadlines(now, share, inputs);
+            self.check_certificates(now, share, inputs);
+        });
         let first_request = inputs.len();
-        self.read_round_robin(now, inputs);
-        let mut budget = unauthenticated::BYTES_PER_ITERATION;
-        let mut cpu_budget = CpuBudget::new(unauthenticated::CPU_TIME_PER_ITERATION);
-        while let Some(id) = self.unauthenticated.readable.pop_front_if(|_| budget > 0 && cpu_budget.begin_step()) {
-            if let Err(reason) = self.read(now, id, &mut budget, inputs) {
-                self.close(now, id, &reason, inputs);
-            }
-            // An HTTP request may have arrived with the end of the handshake.
-            self.promote(now, id, inputs);
-        }
+        budget.spend(Activity::Reads, |share| self.read_round_robin(now, share, inputs));
+        budget.spend(Activity::UnauthenticatedReads, |share| self.read_all_unauthenticated(now, share, inputs));
         if self.is_intercepted {
             self.intercept_requests(now, first_request, inputs);
         }
@@ -110,18 +97,39 @@ impl Clients {
         self.table.insert(connection);
     }
 
-    /// Reads from connections round-robin, until this iteration's read budget is used up.
-    fn read_round_robin(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        let mut budget = READ_BYTES_PER_ITERATION;
+    /// Many connections may be opened together, and then they also time out together. So this may take many iterations.
+    fn handle_deadlines(&mut self, now: Time, share: &mut Share, inputs: &mut VecDeque<Input>) {
+        while let Some(id) = self.table.next_due(now)
+            && share.begin_step()
+        {
+            if let Some(eviction) = self.table.handle_deadline(now, id, &mut *self.gateway) {
+                self.evict(now, eviction, inputs);
+            }
+        }
+    }
+
+    /// Reads from connections round-robin, until `share` is used up.
+    fn read_round_robin(&mut self, now: Time, share: &mut Share, inputs: &mut VecDeque<Input>) {
         // A connection that has more data returns to the end of its tenant's queue.
-        while let Some((tenant, id)) = self.readable.pop_front_if(|_| budget > 0) {
-            let budget_before = budget;
+        while let Some((tenant, id)) = self.readable.pop_front_if(|_| share.begin_step()) {
+            let estimate_before = share.estimate();
             if let Some(connection) = self.table.get(id).filter(|_| self.table.is_unauthenticated(id, &*self.gateway)) {
                 self.unauthenticated.readable.push_back(connection.entry.host(), unauthenticated::READ_BYTES, id);
-            } else if let Err(reason) = self.read(now, id, &mut budget, inputs) {
+            } else if let Err(reason) = self.read(now, id, share, inputs) {
                 self.close(now, id, &reason, inputs);
             }
-            self.readable.charge(tenant, budget_before - budget);
+            self.readable.charge(tenant, ((share.estimate() - estimate_before) / BYTE_WORK) as usize);
+        }
+    }
+
+    /// Reads from [unauthenticated] connections round-robin, until `share` is used up.
+    fn read_all_unauthenticated(&mut self, now: Time, share: &mut Share, inputs: &mut VecDeque<Input>) {
+        while let Some(id) = self.unauthenticated.readable.pop_front_if(|_| share.begin_step()) {
+            if let Err(reason) = self.read(now, id, share, inputs) {
+                self.close(now, id, &reason, inputs);
+            }
+            // An HTTP request may have arrived with the end of the handshake.
+            self.promote(now, id, inputs);
         }
     }
 
@@ -143,7 +151,7 @@ impl Clients {
         &mut self,
         now: Time,
         id: ConnectionId,
-        budget: &mut usize,
+        share: &mut Share,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
         let is_promoted = self.promote(now, id, inputs);
@@ -154,8 +162,8 @@ impl Clients {
         }
         let was_identified = connection.is_identified() && !is_promoted;
         let result = match self.table.is_unauthenticated(id, &*self.gateway) {
-            true => self.read_unauthenticated(now, id, budget, inputs),
-            false => self.read_authenticated(now, id, budget, inputs),
+            true => self.read_unauthenticated(now, id, share, inputs),
+            false => self.read_authenticated(now, id, share, inputs),
         };
         match result {
             Ok(()) => {}
@@ -189,13 +197,13 @@ impl Clients {
         self.table.charge(id, &*self.gateway).map_err(|reason| reason.to_string())
     }
 
-    /// Reads one chunk from a connection that is not subject to the limits for [unauthenticated] clients, and subtracts
-    /// its cost from `budget`.
+    /// Reads one chunk from a connection that is not subject to the limits for [unauthenticated] clients, and charges
+    /// its cost to `share`.
     fn read_authenticated(
         &mut self,
         now: Time,
         id: ConnectionId,
-        budget: &mut usize,
+        share: &mut Share,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
         let mut unread = READ_BYTES;
@@ -203,16 +211,16 @@ impl Clients {
         let result = self.read_socket(now, id, (&mut unread, READ_BYTES), inputs);
         let is_http = self.table.get(id).is_some_and(|connection| matches!(connection.protocol, Protocol::Http { .. }));
         let bytes = (READ_BYTES - unread) * if is_http { HTTP_WEIGHT } else { 1 };
-        *budget = budget.saturating_sub(bytes + (1 + inputs.len() - inputs_before) * REQUEST_BYTES);
+        share.charge((bytes + (1 + inputs.len() - inputs_before) * REQUEST_BYTES) as Work * BYTE_WORK);
         result.map(drop)
     }
 
-    /// Reads one small chunk from an [unauthenticated] connection, and subtracts its cost from `budget`.
+    /// Reads one small chunk from an [unauthenticated] connection, and charges its cost to `share`.
     fn read_unauthenticated(
         &mut self,
         now: Time,
         id: ConnectionId,
-        budget: &mut usize,
+        share: &mut Share,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
         let was_handshaking = self.table.get(id).is_some_and(|connection| connection.pipe.is_handshaking());
@@ -222,7 +230,7 @@ impl Clients {
         // A single received byte can complete a large TLS record, so the cost is at least the size of the plaintext.
         let received_bytes = unauthenticated::READ_BYTES - unread;
         let plaintext_bytes = *result.as_ref().unwrap_or(&0);
-        *budget = budget.saturating_sub(min_cost.max(received_bytes).max(plaintext_bytes));
+        share.charge(min_cost.max(received_bytes).max(plaintext_bytes) as Work * unauthenticated::BYTE_WORK);
         result?;
         let is_unauthenticated = self.table.is_unauthenticated(id, &*self.gateway);
         let connection = self.table.get_mut(id).expect("reading closes no connection");
@@ -237,13 +245,13 @@ impl Clients {
         Ok(())
     }
 
-    /// Passes the available bytes of a connection to its protocol, and subtracts their number from `budget`, which is
-    /// how many bytes this iteration may still read. Returns the number of bytes after decryption.
+    /// Passes the available bytes of a connection to its protocol, and subtracts their number from `unread`, which is
+    /// how many bytes this call may read. Returns the number of bytes after decryption.
     fn read_socket(
         &mut self,
         now: Time,
         id: ConnectionId,
-        (budget, chunk_max): (&mut usize, usize),
+        (unread, chunk_max): (&mut usize, usize),
         inputs: &mut VecDeque<Input>,
     ) -> Result<usize, StreamError> {
         let Self { table, gateway, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
@@ -274,7 +282,7 @@ impl Clients {
         };
         let mut length = 0;
         let chunk_len = chunk_max.min(scratch.len());
-        let result = pipe.read_with_budget(budget, &mut scratch[..chunk_len], |bytes| {
+        let result = pipe.read_with_budget(unread, &mut scratch[..chunk_len], |bytes| {
             length += bytes.len();
             if is_progress {
                 entry.active_at = now;

@@ -59,7 +59,6 @@ impl Clients {
 
     /// Sends as much as the sockets accept. Tells the node about backpressure and closed connections through `inputs`.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        self.gateway.renew_budget();
         for (id, reason) in self.gateway.take_closed_connections() {
             let Some(connection) = self.table.get_mut(id) else { continue };
             while queue_output(&mut *self.gateway, id, connection) {}

@@ -2,19 +2,16 @@
 //! small chunks, so that whatever they send, in any protocol, causes little work in one loop iteration.
 
 use super::native::NativeState;
-use iosdb_core::{Caller, ConnectionId, Nanos, Time, fair::FairQueue, message::Rejection, wire::FrameError};
+use iosdb_core::{Caller, ConnectionId, Time, fair::FairQueue, message::Rejection, wire::FrameError, work::Work};
 use iosdb_net::LogLimiter;
 
 /// The size of one read. A step of a TLS handshake, which creates or verifies a signature, counts as a whole read.
 pub(super) const READ_BYTES: usize = 4 << 10;
 /// A shorter read counts as this many bytes.
 pub(super) const READ_BYTES_MIN: usize = 256;
-/// Maximum bytes read from all unauthenticated connections in one loop iteration. The last read may overshoot it. After
-/// a restart all clients connect at once, and without a limit the member would miss heartbeats.
-pub(super) const BYTES_PER_ITERATION: usize = 4 * READ_BYTES;
-/// No further read begins in a loop iteration once the reads have taken this much CPU time. Bytes alone are a poor
-/// measure, because a step of a handshake takes between 0.1 and 15 ms, depending on the keys and the certificates.
-pub(super) const CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
+/// The estimated work for each byte, which allows four whole reads in one loop iteration. After a restart all clients
+/// connect at once, and the member must not miss heartbeats then.
+pub(super) const BYTE_WORK: Work = 128;
 /// Maximum payload of a native request from an unauthenticated client. A longer request is rejected without being
 /// buffered.
 const PAYLOAD_BYTES_MAX: usize = 8 << 10;

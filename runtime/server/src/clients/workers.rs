@@ -16,6 +16,7 @@
 
 use super::{Clients, connection::Accepted};
 use crate::{
+    budget::Budget,
     seam::{ClientUsage, ConnectionStatus, Diagnostics, MemberStatus, NodeStatus},
     source::EventSource,
 };
@@ -324,10 +325,12 @@ impl Worker {
     fn run(mut self) {
         let mut events = Events::with_capacity(super::EVENTS_PER_POLL);
         let mut metrics_due = None::<Time>;
+        let mut budget = Budget::default();
         self.clients.open();
         loop {
             let CommandBatch { commands, response_bytes, may_read } = self.take_commands();
             let now = self.clock.now();
+            budget.begin_iteration(now);
             let is_stopping = commands.last().is_some_and(|command| matches!(command, WorkerCommand::Stop));
             let diagnostics = self.execute_commands(now, commands);
             if may_read {
@@ -335,11 +338,11 @@ impl Worker {
                 self.clients.set_auth_enabled(status.auth.is_enabled);
                 self.clients.set_node_memory(&status.memory);
                 drop(status);
-                self.clients.receive(now, self.poll.registry(), &mut self.inputs);
+                self.clients.receive(now, self.poll.registry(), &mut budget, &mut self.inputs);
             }
             if diagnostics.is_some() || self.clients.has_requests_to_serve(now) {
                 let member = MemberStatus { unix_ns: unix_ns(), ..lock(&self.status).clone() };
-                self.clients.serve(now, NodeStatus { member, diagnostics }, &mut self.inputs);
+                self.clients.serve(now, NodeStatus { member, diagnostics }, &mut budget, &mut self.inputs);
             }
             if is_stopping {
                 return self.clients.stop(&mut self.poll, &mut self.clock);

@@ -9,7 +9,7 @@
 //! The node first gets all inputs that are ready, and is then woken to finish the iteration. So batches grow with load,
 //! and an idle node responds at once. Messages to peers are sent before the disk operations begin, so that the peers
 //! write to their disks at the same time as this node. Responses to clients are sent before the disk operations too,
-//! unless there are so many that sending them would delay the disk operations.
+//! unless there are so many that sending them would delay the disk operations. One [`Budget`] keeps an iteration short.
 //!
 //! The loop does not know which protocols clients speak. It exchanges only the values listed in [`crate::seam`] with
 //! the client side, which runs on this thread or on [workers](crate::clients::Workers).
@@ -22,6 +22,7 @@ mod cluster_queries;
 
 use crate::{
     audit_log::AuditLog,
+    budget::Budget,
     clients::{Clients, EVENTS_PER_POLL, Workers},
     cluster_query::ClusterQueries,
     condition_monitor::ConditionMonitor,
@@ -48,6 +49,7 @@ use iosdb_core::{
     message::{ClientResponse, Host, PeerMessage, Rejection, Report},
     service::Service,
     wire::Encoder,
+    work::{self, Work},
 };
 use iosdb_net::{
     LogLimiter, ReadBuffer, Timer,
@@ -65,22 +67,11 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of times that a node is woken in one loop iteration, before the loop serves its connections again.
-const WAKES_PER_ITERATION: usize = 64;
-/// Time budget for client requests in one loop iteration. The remaining requests wait for the next iteration, and
-/// meanwhile no client is read. This bounds the time spent on requests before they reach a queue of the node.
-const REQUEST_TIME_PER_ITERATION: Nanos = Nanos::millis(10);
 /// The clock is read after this many inputs.
 const INPUTS_PER_CLOCK_READ: usize = 8;
-/// Time budget for waking the node in one loop iteration, so that messages from peers are not starved.
-const WAKE_TIME_PER_ITERATION: Nanos = Nanos::millis(5);
 /// How long a leader that shuts down waits for its successor. It is limited because a service manager would not wait
 /// for a slow election.
 const HANDOVER_TIMEOUT: Nanos = Nanos::secs(8);
-/// After this many bytes of responses, the loop stops feeding the node and sends the responses. One read from a socket
-/// can contain many short requests that have long responses, and the loop learns that a client reads slowly only by
-/// sending to that client.
-const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
 /// If more connections than this have responses waiting, disk operations are submitted first, because sending that many
 /// responses takes about as long as a sync.
 const DISK_FIRST_CONNECTIONS: usize = 64;
@@ -156,6 +147,7 @@ pub(crate) struct Resources {
 
 /// State of one loop iteration. The buffers are kept to reuse their memory.
 struct LoopState {
+    budget: Budget,
     inputs: VecDeque<Input>,
     /// Whether the last iteration left client requests in `inputs`.
     has_backlog: bool,
@@ -188,6 +180,7 @@ impl<S: Service> EventLoop<S> {
     ) -> Self {
         clients.hand_over_to_workers(&mut workers);
         let state = LoopState {
+            budget: Budget::default(),
             inputs: VecDeque::new(),
             has_backlog: false,
             watch_counts: Cell::new((WatchCounts::default(), Time::ZERO)),
@@ -340,8 +333,9 @@ impl<S: Service> EventLoop<S> {
     fn collect_inputs(&mut self) {
         let now = self.clock.now();
         self.state.has_skipped_clients = self.state.has_backlog;
-        let LoopState { inputs, has_backlog, read_buffer, shutdown_due, is_disk_blocked, .. } = &mut self.state;
-        self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
+        let LoopState { budget, inputs, has_backlog, read_buffer, shutdown_due, is_disk_blocked, .. } = &mut self.state;
+        budget.begin_iteration(now);
+        self.peers.connect_and_receive(now, self.poll.registry(), budget, read_buffer, inputs);
         let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
         let memory = NodeMemory::of(&self.node);
@@ -352,7 +346,7 @@ impl<S: Service> EventLoop<S> {
             self.node.defragment();
         }
         if !*has_backlog {
-            self.clients.receive(now, self.poll.registry(), inputs);
+            self.clients.receive(now, self.poll.registry(), budget, inputs);
         }
         self.clients.hand_over_to_workers(&mut self.workers);
         // A sync may have ended during these reads. Handling its completion now lets the requests just received join
@@ -387,7 +381,7 @@ impl<S: Service> EventLoop<S> {
             let Some(detail) = self.clients.needs_status(now) else { return };
             let member = member_status(&self.node, &self.disk, now);
             let diagnostics = (detail == StatusDetail::Diagnostics).then(|| Box::new(self.diagnostics(now)));
-            self.clients.serve(now, NodeStatus { member, diagnostics }, &mut self.state.inputs);
+            self.clients.serve(now, NodeStatus { member, diagnostics }, &mut self.state.budget, &mut self.state.inputs);
         }
     }
 
@@ -429,22 +423,15 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Feeds the collected inputs to the node, then wakes it until nothing is due. Client requests that exceed the
-    /// budgets wait for the next iteration, in their original order. Waking also stops when it yields a peer message or
-    /// a disk operation.
+    /// budget wait for the next iteration, in their original order, and meanwhile no client is read. Waking also stops
+    /// when it yields a peer message or a disk operation.
     fn step_all(&mut self) {
         // One reading of the clock serves all inputs, because all of them had arrived by this time.
         self.state.step_started_at = self.clock.now();
         // The node compares the time of day with the monotonic clock, so the two are read together.
         self.state.inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         self.meter.advance(self.state.step_started_at);
-        let mut counted_outputs = self.state.out.len();
-        let mut response_bytes = 0;
-        let mut is_over_budget = |out: &[Output]| {
-            response_bytes += out[counted_outputs..].iter().map(response_length).sum::<usize>();
-            counted_outputs = out.len();
-            response_bytes >= RESPONSE_BYTES_PER_ITERATION
-        };
-        let deadline = self.state.step_started_at + REQUEST_TIME_PER_ITERATION;
+        let mut share = self.state.budget.rest(self.state.step_started_at);
         let mut has_capacity = true;
         for number in 1..=self.state.inputs.len() {
             let input = self.state.inputs.pop_front().expect("the inputs were counted");
@@ -455,23 +442,27 @@ impl<S: Service> EventLoop<S> {
             if let Input::Client { connection, request } = &input {
                 self.meter.count_request(*connection, request);
             }
+            let first_new = self.state.out.len();
             self.dispatch_input(input);
-            has_capacity &= !is_over_budget(&self.state.out)
-                && (!number.is_multiple_of(INPUTS_PER_CLOCK_READ) || self.clock.now() < deadline);
+            share.charge(work_of_sending(&self.state.out[first_new..]));
+            has_capacity = has_capacity
+                && !share.is_fully_charged()
+                && (!number.is_multiple_of(INPUTS_PER_CLOCK_READ) || share.begin_step());
         }
         self.state.has_backlog = !self.state.inputs.is_empty();
-        let LoopState { out, step_started_at, .. } = &mut self.state;
-        for _ in 0..WAKES_PER_ITERATION {
-            let now = self.clock.now();
-            if self.node.deadline().is_none_or(|(due, _)| due > now) {
-                return;
-            }
+        let out = &mut self.state.out;
+        let mut now = self.clock.now();
+        // The first wake-up does not depend on the budget, because it sends the heartbeats.
+        while self.node.deadline().is_some_and(|(due, _)| due <= now) {
             let first_new = out.len();
             self.node.step(now, Input::Wake, out);
             // The node's next step may take long, and these outputs should not wait for it.
-            let has_io =
-                out[first_new..].iter().any(|output| matches!(output, Output::Send { .. } | Output::Disk { .. }));
-            if is_over_budget(out) || has_io || now.since(*step_started_at) >= WAKE_TIME_PER_ITERATION {
+            if out[first_new..].iter().any(|output| matches!(output, Output::Send { .. } | Output::Disk { .. })) {
+                return;
+            }
+            share.charge(work_of_sending(&out[first_new..]));
+            now = self.clock.now();
+            if share.left_at(now) == 0 {
                 return;
             }
         }
@@ -656,6 +647,13 @@ pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) 
         memory: NodeMemory::of(node),
         unix_ns: unix_ns(),
     }
+}
+
+/// The estimated work of sending the responses among `outputs`. It has to count before they are sent: one read from a
+/// socket can contain many short requests that have long responses, and the loop learns that a client reads slowly only
+/// by sending to that client.
+fn work_of_sending(outputs: &[Output]) -> Work {
+    work::cost_of_sending(outputs.iter().map(response_length).sum())
 }
 
 /// If `output` is a response to a client, returns the length in bytes of its payload (the service's reply or watch

@@ -1,7 +1,10 @@
 //! Exchanges handshakes with other members before the node opens. No link is established.
 
 use super::peers::Peers;
-use crate::source::{EventSource, poll};
+use crate::{
+    budget::Budget,
+    source::{EventSource, poll},
+};
 use iosdb_core::{
     Nanos, NodeId, Options, Time,
     lifecycle::Probe,
@@ -114,6 +117,7 @@ fn exchange_until(
     let mut events = Events::with_capacity(64);
     let mut buffer = ReadBuffer::default();
     let mut clock = Clock::default();
+    let mut budget = Budget::default();
     while !is_done(peers, clock.now()) {
         let wait = if peers.has_pending_work() { Nanos::ZERO } else { POLL_INTERVAL };
         poll(poller, &mut events, Some(wait.into()))?;
@@ -125,7 +129,8 @@ fn exchange_until(
         }
         let now = clock.now();
         let unused = &mut VecDeque::new();
-        peers.connect_and_receive(now, poller.registry(), &mut buffer, unused);
+        budget.begin_iteration(now);
+        peers.connect_and_receive(now, poller.registry(), &mut budget, &mut buffer, unused);
         peers.exchange_handshakes(now, log, unused);
         peers.flush(now, unused);
     }

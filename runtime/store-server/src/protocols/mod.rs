@@ -18,7 +18,9 @@ pub use passwords::hash_password;
 use bytes::Bytes;
 use gateway_metrics::GatewayMetrics;
 use http::Router;
-use iosdb_core::{Addresses, Caller, ConnectionId, Credentials, Input, Nanos, Time, message::ClientResponse};
+use iosdb_core::{
+    Addresses, Caller, ConnectionId, Credentials, Input, Nanos, Time, message::ClientResponse, work::Work,
+};
 use iosdb_gateway::{Limits, Retention, TokenTtl, Version, browsers::HttpRules, faults::Plan};
 use iosdb_net::tls::{TlsMode, TlsSettings};
 use iosdb_server::{
@@ -202,7 +204,7 @@ impl Gateway for StoreGateway {
         self.router.needs_diagnostics()
     }
 
-    fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<LoginResult> {
+    fn serve(&mut self, now: Time, status: NodeStatus, budget: Work, inputs: &mut VecDeque<Input>) -> Work {
         if let Some(diagnostics) = status.diagnostics {
             self.publish_metrics();
             self.router.render_pages(&mut self.etcd, &diagnostics);
@@ -231,11 +233,11 @@ impl Gateway for StoreGateway {
             storage,
             unix_ns,
         };
-        self.etcd.continue_iteration(now, member);
+        let work = self.etcd.run_within(now, member, budget);
         self.passwords.run_iteration(now, &mut self.etcd);
         self.router.route(now, &mut self.etcd, follows_other_member);
         self.etcd.take_inputs(inputs);
-        self.etcd.take_logins()
+        work
     }
 
     fn serve_without_node(&mut self, now: Time, lacks_data: bool) {
@@ -256,7 +258,7 @@ impl Gateway for StoreGateway {
 
     forward! {
         fn set_scope(&mut; id: ConnectionId, scope: Scope);
-        fn renew_budget(&mut;);
+        fn take_logins(&mut;) -> Vec<LoginResult>;
         fn limit_history(&mut; bytes: u64);
         fn receive(&mut; id: ConnectionId, bytes: &[u8]);
         fn end_of_input(&mut; id: ConnectionId);

@@ -1,7 +1,7 @@
 //! The limits for connections without a user, while authentication is on.
 
 use super::*;
-use crate::clients::unauthenticated::{BYTES_PER_ITERATION, READ_BYTES};
+use crate::clients::unauthenticated::READ_BYTES;
 use iosdb_core::{
     message::{ReadMode, Rejection, RequestKey},
     permissions::Denial,
@@ -22,7 +22,7 @@ fn one_iteration_reads_little_from_all_unauthenticated_clients_together() {
     sockets.iter_mut().for_each(|socket| socket.write_all(&request.repeat(1000)).unwrap());
     fixture.run_until(|fixture| {
         let count = std::mem::take(&mut fixture.inputs).len();
-        assert!(count * request.len() <= BYTES_PER_ITERATION + READ_BYTES, "{count}");
+        assert!(count * request.len() <= (16 << 10) + READ_BYTES, "{count}");
         total += count;
         total == 8000
     });

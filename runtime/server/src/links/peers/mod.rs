@@ -16,14 +16,17 @@ use super::{
     reachability::Reachability,
     traffic::TrafficMetrics,
 };
-use crate::metrics::{self, Counter};
+use crate::{
+    budget::{Activity, Budget},
+    metrics::{self, Counter},
+};
 use bytes::Bytes;
 use iosdb_core::{
-    Input, Nanos, NodeId, NodeSet, Options, Time,
+    Input, NodeId, NodeSet, Options, Time,
     fair::{FairQueue, Tenant},
     links::{Attempt, DialTarget, HandshakePolicy, LinkInput, LinkSettings, Links, SocketId},
 };
-use iosdb_net::{Listener, LogLimiter, ReadBuffer, Slab, clock::CpuBudget, enqueue_once, names::Resolver};
+use iosdb_net::{Listener, LogLimiter, ReadBuffer, Slab, enqueue_once, names::Resolver};
 use mio::{Registry, Waker, event::Event};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,9 +35,6 @@ use std::{
 };
 use tls::Sessions;
 
-/// No further unidentified connection is read in a loop iteration once such reads have taken this much CPU time. Each
-/// read may be a step of a TLS handshake, which takes up to 15 ms.
-const UNIDENTIFIED_CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
 /// The weight of one read from an unidentified connection in a [`FairQueue`]. It is so large that the queue serves the
 /// next host after each read.
 const UNIDENTIFIED_READ_WEIGHT: usize = 4 << 10;
@@ -230,11 +230,13 @@ impl Peers {
         (self.next_deadline < Time::NEVER).then_some(self.next_deadline)
     }
 
-    /// Accepts new connections, reads messages, and dials peers. Inputs for the node are appended to `inputs`.
+    /// Accepts new connections, reads messages, and dials peers. Inputs for the node are appended to `inputs`. Only
+    /// unidentified connections wait for the `budget`.
     pub(crate) fn connect_and_receive(
         &mut self,
         now: Time,
         registry: &Registry,
+        budget: &mut Budget,
         read_buffer: &mut ReadBuffer,
         inputs: &mut VecDeque<Input>,
     ) {
@@ -253,10 +255,11 @@ impl Peers {
         }
         ready.append(&mut self.ready);
         self.ready = ready;
-        let mut cpu_budget = CpuBudget::new(UNIDENTIFIED_CPU_TIME_PER_ITERATION);
-        while let Some(number) = self.ready_unidentified.pop_front_if(|_| cpu_budget.begin_step()) {
-            self.advance(now, number, read_buffer, inputs);
-        }
+        budget.spend(Activity::PeerHandshakes, |share| {
+            while let Some(number) = self.ready_unidentified.pop_front_if(|_| share.begin_step()) {
+                self.advance(now, number, read_buffer, inputs);
+            }
+        });
         self.dial_resolved(now, registry, inputs);
         if self.next_deadline <= now {
             self.step(now, LinkInput::Wake, inputs);

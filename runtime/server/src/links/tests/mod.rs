@@ -3,7 +3,7 @@
 mod unreachable;
 
 use super::peers::Peers;
-use crate::source::EventSource;
+use crate::{budget::Budget, source::EventSource};
 use bytes::Bytes;
 use iosdb_core::{
     Addresses, DataDirectoryId, Incarnation, Input, Nanos, NodeId, NodeSet, Options, Time, View,
@@ -126,7 +126,8 @@ impl PeerSide {
             }
         }
         let first_new = self.inputs.len();
-        self.peers.connect_and_receive(now, self.poll.registry(), &mut ReadBuffer::default(), &mut self.inputs);
+        let budget = &mut Budget::without_clock();
+        self.peers.connect_and_receive(now, self.poll.registry(), budget, &mut ReadBuffer::default(), &mut self.inputs);
         self.peers.exchange_handshakes(now, &mut AdmitAll(self.id), &mut self.inputs);
         for index in first_new..self.inputs.len() {
             if let Input::Link { peer, up: true } = self.inputs[index] {
