@@ -222,3 +222,42 @@ fn input_is_not_parsed_faster_than_its_calls_begin_to_run() {
         assert!(backlog <= 512 + 600, "{backlog} calls have not run");
     }
 }
+
+fn ended_calls(world: &World) -> u64 {
+    world.gateway.call_counts().methods().map(|(_, counts)| counts.ended.iter().sum::<u64>()).sum()
+}
+
+#[test]
+fn the_calls_of_closed_connections_are_cancelled_over_many_iterations() {
+    const CONNECTIONS: u64 = 8;
+    const CALLS: u32 = 1000;
+    let world = &mut World::new();
+    let connections = || (0..CONNECTIONS).map(|number| ConnectionId(FLOOD.0 + number));
+    for connection in connections() {
+        world.gateway.connect(connection);
+        world.gateway.receive(connection, &[PREFACE, &for_streams(CALLS, member_list)].concat());
+    }
+    // The node never responds, so the calls stay open.
+    let run_iteration = |world: &mut World| {
+        world.gateway.run_iteration(world.now, world.member());
+        world.gateway.take_inputs(&mut Vec::new());
+    };
+    while world.gateway.is_active() {
+        run_iteration(world);
+    }
+    assert_eq!((started_calls(world), ended_calls(world)), (8000, 0));
+    connections().for_each(|connection| world.gateway.disconnect(connection));
+    assert_eq!(world.gateway.memory(), 0);
+    let mut ended = 0;
+    loop {
+        let total = ended_calls(world);
+        // The budget pays for 512 calls, and the last turn of a connection may add 64.
+        assert!(total - ended <= 512 + 64, "{} calls were cancelled at once", total - ended);
+        ended = total;
+        if !world.gateway.is_active() {
+            break;
+        }
+        run_iteration(world);
+    }
+    assert_eq!((ended, world.gateway.memory()), (8000, 0));
+}

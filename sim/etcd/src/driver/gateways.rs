@@ -78,7 +78,11 @@ impl Driver<'_> {
             let count = self.state().connections.len();
             let gateway = self.gateway(id);
             (0..count as u64).for_each(|connection| gateway.disconnect(ConnectionId(connection)));
-            gateway.run_iteration(now, member);
+            gateway.run_iteration(now, member.clone());
+            // With a small budget, cancelling the calls takes several iterations.
+            while (0..count as u64).any(|connection| gateway.is_busy(ConnectionId(connection))) {
+                gateway.run_iteration(now, member.clone());
+            }
             gateway.take_inputs(&mut inputs);
         }
         inputs

@@ -1,6 +1,8 @@
 //! Ties connections, calls and services together, and accounts for their memory. A *call* is an invocation of a gRPC
 //! method, over gRPC or JSON. Any other HTTP request is just called a *request* here, and the driver responds to it.
 
+mod cancellation;
+
 use crate::{
     browsers::HttpRules,
     call_counts::{CallCounts, StartedCall},
@@ -25,6 +27,7 @@ use crate::{
     version::Version,
 };
 use bytes::Bytes;
+use cancellation::Cancellations;
 use http::{HeaderValue, Request, Response};
 use iosdb_core::{
     Caller, ConnectionId, Credentials, Input, NodeId, Time,
@@ -53,8 +56,8 @@ const UNAUTHENTICATED_EVENT_WORK: Work = 2000;
 const BYTE_WORK: Work = 8;
 /// The work of opening a stream and starting its call. It is spent even if the client cancels the call at once.
 const OPEN_WORK: Work = 10 * work::RESPONSE;
-/// In each round of an iteration, retries, conversions, calls and parsing may each use the budget divided by this
-/// number. So none of them starves the others.
+/// In each round of an iteration, cancellations, retries, conversions, calls and parsing may each use the budget
+/// divided by this number. So none of them starves the others.
 const ROUND_DIVISOR: usize = 4;
 
 /// An HTTP request outside the etcd API. The driver responds to it with [`Gateway::respond_to`].
@@ -113,6 +116,7 @@ pub struct Gateway {
     /// The sum of [`Connection::memory`].
     connection_memory: usize,
     closed_connections: Vec<(ConnectionId, String)>,
+    cancellations: Cancellations,
     calls: Calls,
     shared_replies: ReplyBodyCache,
     stream_by_call: BTreeMap<CallId, (StreamId, StartedCall)>,
@@ -147,6 +151,7 @@ impl Gateway {
             connections_to_convert: FairQueue::default(),
             connection_memory: 0,
             closed_connections: Vec::new(),
+            cancellations: Cancellations::default(),
             calls: Calls::new(scheme, limits, reached_limits, seed),
             shared_replies: ReplyBodyCache::default(),
             outcomes: Vec::new(),
@@ -274,11 +279,14 @@ impl Gateway {
     pub fn memory_of_unauthenticated(&self, connection: ConnectionId) -> usize {
         let Some(state) = self.connections.get(&connection) else { return 0 };
         // Streams stay open after a denial, and their requests queue up if the client reads no responses.
-        let calls = self.call_by_stream.range(StreamId::all_of(connection));
         state.memory
-            + calls.map(|(_, call)| self.calls.memory_of(*call)).sum::<usize>()
+            + self.memory_of_calls(connection)
             + state.auth_checks.len() * STREAM_OVERHEAD_BYTES
             + state.protocol().map_or(0, Protocol::retained_bytes)
+    }
+
+    fn memory_of_calls(&self, connection: ConnectionId) -> usize {
+        self.call_by_stream.range(StreamId::all_of(connection)).map(|(_, call)| self.calls.memory_of(*call)).sum()
     }
 
     /// Records that `call` is verifying credentials. If the connection has no user yet, it takes no more input until
@@ -441,7 +449,7 @@ impl Gateway {
     /// Bytes of incomplete messages, unread replies, and the buffers of calls. The driver limits this total with
     /// [`Gateway::shed_memory`], and by closing connections.
     pub fn memory(&self) -> usize {
-        self.connection_memory + self.calls.memory()
+        self.connection_memory + self.calls.memory().saturating_sub(self.cancellations.memory())
     }
 
     /// Checks that nothing is kept for a request that has ended, as [`iosdb_core::Node::audit`] does for a node.
@@ -702,6 +710,7 @@ impl Gateway {
         !self.active_connections.is_empty()
             || !self.connections_to_parse.is_empty()
             || !self.connections_to_convert.is_empty()
+            || self.cancellations.is_pending()
             || self.calls.is_ready()
             || !self.logins.is_empty()
     }
@@ -758,7 +767,8 @@ impl Gateway {
         let mut total = 0;
         loop {
             let share = (budget - total).min(self.limits.work_per_turn.div_ceil(ROUND_DIVISOR) as Work);
-            let work = self.calls.run_sessions(share) + self.convert_messages(share) + self.calls.run(share);
+            let work = self.continue_cancelling(share) + self.calls.run_sessions(share);
+            let work = work + self.convert_messages(share) + self.calls.run(share);
             self.deliver_outputs();
             let work = work + self.advance_connections(now, share);
             total += work;
@@ -919,14 +929,6 @@ impl Gateway {
     fn close(&mut self, connection: ConnectionId, reason: String) {
         self.closed_connections.push((connection, reason));
         self.cancel_all(connection);
-    }
-
-    fn cancel_all(&mut self, connection: ConnectionId) {
-        let calls = self.call_by_stream.range(StreamId::all_of(connection)).map(|(stream, _)| stream);
-        let streams = calls.chain(self.pending_requests.range(StreamId::all_of(connection)).map(|(stream, _)| stream));
-        for stream in streams.copied().collect::<Vec<_>>() {
-            self.cancel(stream);
-        }
     }
 
     fn cancel(&mut self, stream: StreamId) {
