@@ -20,6 +20,5 @@ pub mod package;
 pub mod sample;
 pub mod security;
 pub mod serve_command;
-pub mod survival;
 
 pub use cluster::{Cluster, ClusterError};

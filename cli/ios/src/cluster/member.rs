@@ -15,7 +15,6 @@ use clap::{ArgGroup, Args, Subcommand};
 use iosdb_admin::{
     edits::{describe, short_directory_id},
     members::query_all,
-    survival::{check_survival, fault_tolerance_loss},
 };
 use iosdb_core::{
     Addresses, Change, Edit, Index, Membership, MembershipEntry, Nanos, NodeId, NodeSet, Placement, QuorumSpec,
@@ -162,11 +161,11 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
             result => result.map_err(|reason| format!("{reason}. If the address is correct anyway, add --force")),
         };
     let outcome = operator.change_if(&edit, force, |membership, change| {
-        check_survival(membership, change, may_survive_less).and_then(|()| check_addresses(membership, change))
+        super::check_survival(membership, change, may_survive_less).and_then(|()| check_addresses(membership, change))
     })?;
     // Only warn if the cluster now survives fewer failures, because a removal is often necessary anyway, for example
     // that of a dead member.
-    if let Some(reason) = fault_tolerance_loss(&outcome.before, &outcome.after.as_change()) {
+    if let Some(reason) = outcome.before.fault_tolerance_loss(&outcome.after.as_change()) {
         print_notice(format_args!("warning: {}; see `ios quorum`", reason.replace("would", "will")));
     }
     if global.output == Some(Format::Json) {

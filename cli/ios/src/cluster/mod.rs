@@ -16,10 +16,9 @@ use clap::Subcommand;
 use iosdb_admin::{
     ClusterError,
     members::{leader, query_all},
-    survival::check_survival,
 };
 use iosdb_client::{ChangeError, EditOutcome};
-use iosdb_core::{Edit, EditError, Setting, message::InForce};
+use iosdb_core::{Change, Edit, EditError, Membership, Setting, message::InForce};
 use iosdb_store::{Operation, encode_list};
 
 #[derive(Subcommand, Clone, Debug)]
@@ -89,6 +88,14 @@ pub fn apply_edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutco
         .cluster()
         .operator()?
         .change_if(edit, force, |membership, change| check_survival(membership, change, force))?)
+}
+
+/// Rejects a change that would reduce the cluster's fault tolerance, unless `force` is set.
+fn check_survival(membership: &Membership, change: &Change, force: bool) -> Result<(), String> {
+    match membership.fault_tolerance_loss(change) {
+        Some(reason) if !force => Err(format!("{reason}; pass --force to continue anyway")),
+        _ => Ok(()),
+    }
 }
 
 impl From<ClusterError> for CommandError {

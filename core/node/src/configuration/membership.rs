@@ -9,19 +9,27 @@ use crate::{
     configuration::{
         Change, Configuration, ConfigurationError, ConfigurationSpec, Lease, Reservation,
         binary::Versions,
+        layout::Layout,
         role::{ConfiguredRole, Placement},
     },
     ids::{ClusterId, DataDirectoryId, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
     time::Nanos,
 };
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{
+    collections::BTreeMap,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
 use serde::{Deserialize, Serialize};
 
 pub use crate::configuration::address::Addresses;
 
 /// The maximum number of reservations. It is limited because a member keeps at most this many links to learners.
 const RESERVATIONS_MAX: usize = 8;
+/// A member that the reporting node has not heard from for this long counts as down.
+const SILENCE_MAX: Nanos = Nanos::secs(2);
 
 /// The configuration under which a node votes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -282,6 +290,32 @@ impl Membership {
         self.in_force.draft.voters().len() == 1
     }
 
+    /// Describes how `change` would reduce the cluster's fault tolerance, by the rules of [`Layout`]. `None` if it
+    /// would not.
+    pub fn fault_tolerance_loss(&self, change: &Change) -> Option<String> {
+        // Both layouts use the new zone labels, because relabeling does not move a machine. A change may list no
+        // addresses, so the current ones serve as defaults.
+        let current_addresses = self.voters.iter().map(|(id, entry)| (id, &entry.addresses));
+        let addresses = current_addresses.chain(change.draft.members.iter().zip(&change.addresses));
+        let zones: BTreeMap<_, _> = addresses.map(|(id, addresses)| (*id, addresses.zone.clone())).collect();
+        let before = Layout::new(Configuration::new(self.in_force.draft.clone()).ok()?, zones.clone());
+        let after = Layout::new(Configuration::new(change.draft.clone()).ok()?, zones);
+        if let Some(regression) = after.describe_regression_from(&before) {
+            return Some(regression);
+        }
+        let down = self.silent_voters();
+        if after.survival(down).tolerated_failures() >= before.survival(down).tolerated_failures() {
+            return None;
+        }
+        let names: Vec<String> = down.iter().map(|id| id.to_string()).collect();
+        Some(format!("the cluster would survive fewer failures while {} does not respond", names.join(",")))
+    }
+
+    fn silent_voters(&self) -> NodeSet {
+        let silent = self.voters.iter().filter(|(_, entry)| entry.silent.is_none_or(|silence| silence > SILENCE_MAX));
+        silent.map(|(id, _)| *id).collect::<NodeSet>().without(self.node)
+    }
+
     /// An unused id for a new member, or `None` if all ids are taken. The search starts at a higher id in each epoch,
     /// so that ids are not reused soon. Otherwise a late request for a removed member, or the old process of that
     /// member, could be confused with a successor that has the same id.
@@ -387,7 +421,7 @@ impl Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use alloc::{format, string::ToString, vec};
+    use alloc::vec;
 
     fn membership_entry(directory_id: u8, host: u8) -> MembershipEntry {
         let addresses = Addresses { client: Some(format!("host{host}:1")), ..Addresses::default() };
@@ -446,6 +480,32 @@ mod tests {
         assert_eq!(change.disks, [1, 2, 14].map(DataDirectoryId));
         assert_eq!(change.addresses[2].client.as_deref(), Some("host4:1"));
         assert!(!before.shows(&change));
+    }
+
+    #[test]
+    fn a_loss_of_fault_tolerance_depends_on_which_members_respond() {
+        let mut membership = membership("majority");
+        membership.voters.values_mut().for_each(|entry| entry.silent = Some(Nanos::ZERO));
+        let loss = |membership: &Membership, edit: Edit| {
+            membership.fault_tolerance_loss(&membership.edited(&edit).unwrap().unwrap())
+        };
+        assert_eq!(
+            loss(&membership, Edit { remove: only(1), ..Edit::default() }).unwrap(),
+            "the cluster would survive no failure of a member, instead of 1"
+        );
+
+        // Making the reader n4 a voter instead of n2 is harmless, unless n4 is down.
+        membership.voters.insert(NodeId(4), membership_entry(14, 4));
+        membership.in_force.draft.members.push(NodeId(4));
+        membership.in_force.draft.roles.insert(NodeId(4), ConfiguredRole::Reader);
+        let roles = [(NodeId(2), ConfiguredRole::Reader), (NodeId(4), ConfiguredRole::Voter)].into();
+        let swap = Edit { roles, ..Edit::default() };
+        assert_eq!(
+            loss(&membership, swap.clone()).unwrap(),
+            "the cluster would survive fewer failures while n4 does not respond"
+        );
+        membership.voters.get_mut(&NodeId(4)).unwrap().silent = Some(SILENCE_MAX);
+        assert_eq!(loss(&membership, swap), None);
     }
 
     #[test]
