@@ -141,6 +141,44 @@ fn an_import_stops_if_etcd_restarts_without_its_data() {
 }
 
 #[test]
+fn a_resumed_import_stops_if_etcd_has_lost_what_the_earlier_run_copied() {
+    for (lost_key, reason) in [("c", "it would delete \"c\""), ("b", "it would overwrite \"b\"")] {
+        let target = one_member_cluster();
+        let address = unique_loopback_address();
+        let data = target.root.path().join("etcd");
+        let backup = target.root.path().join("backup");
+        let etcd = Etcd::start(address, target.root.path());
+        etcd.etcdctl(&["put", "a", "1"]);
+        let mut import = Import::start(&target, &etcd.url, &[]);
+        import.expect("press Ctrl-C");
+        etcd.etcdctl(&["put", "b", "1"]);
+        drop(etcd);
+        assert_success(&Command::new("cp").arg("-a").args([&data, &backup]).output().unwrap());
+        let etcd = Etcd::start(address, target.root.path());
+        etcd.etcdctl(&["put", lost_key, "lost"]);
+        eventually("the key is copied", || target.ios(&["ls"]).contains("lost"));
+        drop(import);
+
+        // As long as etcd has the copied value in its history, another run may replace it.
+        etcd.etcdctl(&["put", lost_key, "lost too"]);
+        Import::start(&target, &etcd.url, &["--replace"]).expect("press Ctrl-C");
+        let copied_keys = target.ios(&["ls"]);
+        assert!(copied_keys.contains("lost too"));
+
+        drop(etcd);
+        fs::remove_dir_all(&data).unwrap();
+        fs::rename(&backup, &data).unwrap();
+        let etcd = Etcd::start(address, target.root.path());
+        // etcd passes the revision at which the last run began.
+        for value in ["2", "3", "4"] {
+            etcd.etcdctl(&["put", "b", value]);
+        }
+        Import::start(&target, &etcd.url, &["--replace"]).expect_conflict(reason);
+        assert_eq!(target.ios(&["ls"]), copied_keys);
+    }
+}
+
+#[test]
 fn an_import_repairs_changes_that_etcd_has_compacted() {
     let target = one_member_cluster();
     let address = unique_loopback_address();

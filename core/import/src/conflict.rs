@@ -41,4 +41,8 @@ pub enum Conflict {
     UnknownKey {
         key: Bytes,
     },
+    /// Both stores have `key`, and etcd's history lacks the value that Ios has.
+    UnknownValue {
+        key: Bytes,
+    },
 }

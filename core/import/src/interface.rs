@@ -37,7 +37,7 @@ pub enum Request {
     Watch {
         start_revision: i64,
     },
-    /// Respond with [`Response::Watched`]. Fail if the watch has ended.
+    /// Respond with [`Response::Watched`]. Fail if the watch has ended, also if its start is compacted.
     NextWatchResponse {
         timeout: Nanos,
     },

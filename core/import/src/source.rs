@@ -15,8 +15,8 @@ use iosdb_gateway::{
     database::AuthState,
     messages::{
         etcdserverpb::{
-            LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeResponse, StatusResponse,
-            WatchResponse,
+            LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse,
+            StatusResponse, WatchResponse,
         },
         mvccpb::KeyValue,
     },
@@ -42,10 +42,15 @@ impl Source {
         Ok(Position { cluster: header.cluster_id, revision: header.revision, log_index: status.raft_index })
     }
 
-    /// For each key, whether it existed at `revision`. Returns `None` if that revision is compacted.
-    pub async fn had_keys(&self, keys: &[Bytes], revision: i64) -> Result<Option<Vec<bool>>, Error> {
-        match self.call_all::<RangeResponse>(RANGE, keys.iter().map(|key| count_request(key, revision))).await {
-            Ok(responses) => Ok(Some(responses.iter().map(|response| response.count > 0).collect())),
+    /// The entries that these keys had at `revision`. Returns `None` if that revision is compacted.
+    pub async fn entries_at(
+        &self,
+        keys: impl Iterator<Item = &Bytes>,
+        revision: i64,
+    ) -> Result<Option<Vec<KeyValue>>, Error> {
+        let requests = keys.map(|key| RangeRequest { key: key.clone(), revision, ..Default::default() });
+        match self.call_all::<RangeResponse>(RANGE, requests).await {
+            Ok(responses) => Ok(Some(responses.into_iter().flat_map(|response| response.kvs).collect())),
             Err(Error::Stale) => Ok(None),
             Err(error) => Err(error),
         }

@@ -62,8 +62,8 @@ impl Importer {
             Ok(page.iter().try_for_each(|(key, versions)| evidence.add(key, versions))?)
         };
         let summary = self.compare_pages(revision, add_page).await?;
-        let had_keys = self.etcd.had_keys(evidence.missing_keys(), baseline.revision).await?;
-        evidence.verdict(had_keys.as_deref())?;
+        let has_read_history = self.search_history(&mut evidence, baseline.revision, revision).await?;
+        evidence.verdict(has_read_history)?;
         self.has_reconnected = false;
         Ok(summary)
     }
@@ -92,7 +92,9 @@ impl Importer {
             let end = in_ios.next.or(fetched_end);
             let mut page = BTreeMap::<Bytes, Versions>::new();
             for entry in in_ios.entries {
-                page.entry(entry.key).or_default().in_ios = Some((entry.value, entry.metadata.lease));
+                let versions = page.entry(entry.key).or_default();
+                versions.in_ios = Some((entry.value, entry.metadata.lease));
+                versions.ios_revision = entry.metadata.modified;
             }
             while let Some(entry) = in_etcd.pop_front_if(|entry| end.as_ref().is_none_or(|end| entry.key < *end)) {
                 summary.keys += 1;
@@ -128,6 +130,9 @@ impl Importer {
 
     /// Writes watch events to Ios. Each revision of etcd is applied atomically, unless it is too large for one request.
     async fn apply_events(&mut self, events: Vec<Event>) -> Result<(), Error> {
+        let Some(revision) = events.last().map(revision_of) else { return Ok(()) };
+        // A write may take effect although it fails, so from now on etcd must not fall below this revision.
+        self.position.revision = self.position.revision.max(revision);
         let mut changes = Changes::new();
         let mut bytes = 0;
         let limits = self.options.limits;
@@ -148,10 +153,7 @@ impl Importer {
             }));
         }
         self.write(changes, request_bytes).await?;
-        if let Some(revision) = events.last().map(revision_of) {
-            self.position.revision = self.position.revision.max(revision);
-            self.baseline = Some(Baseline { revision, extent: Extent::Exact });
-        }
+        self.baseline = Some(Baseline { revision, extent: Extent::Exact });
         Ok(())
     }
 

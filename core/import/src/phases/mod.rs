@@ -1,6 +1,7 @@
 //! The phases of an import, in their order: the preparation, the first copy, following, and the cutover.
 
 mod copy;
+mod history;
 mod leases;
 
 use crate::{
@@ -107,7 +108,8 @@ impl Importer {
         };
         let earlier = Position { cluster: run.etcd_cluster, revision: run.etcd_revision, log_index: 0 };
         continuity::check_position(earlier, self.position)?;
-        let baseline = Baseline { revision: run.etcd_revision, extent: Extent::Through(last_key) };
+        let extent = Extent::Through { last_key, began_at: run.ios_revision };
+        let baseline = Baseline { revision: run.etcd_revision, extent };
         self.has_reconnected = true;
         retry_if_stale(async || {
             let revision = self.update_position().await?;

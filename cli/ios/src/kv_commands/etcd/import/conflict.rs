@@ -68,6 +68,12 @@ impl fmt::Display for Explanation<'_> {
                  {REPLACED_ETCD_HINT}",
                 abbreviated_key(key)
             ),
+            Conflict::UnknownValue { key } => write!(
+                f,
+                "it would overwrite {:?} in Ios, but etcd shows no sign of ever having had its current value. \
+                 {REPLACED_ETCD_HINT}",
+                abbreviated_key(key)
+            ),
         }?;
         f.write_str(", repeat the command with --replace --accept-loss")
     }
