@@ -27,6 +27,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         // are about.
         Oracle::Restore | Oracle::Copies => 3.0,
         Oracle::Lifecycle | Oracle::Advice => 5.0,
+        Oracle::Import => 2.0,
         Oracle::Change => 30.0,
         Oracle::Divergence => 0.6,
         // Assertions occur only in handwritten scenarios, never in generated ones.

@@ -6,7 +6,7 @@ use iosdb_sim::{
 };
 
 pub fn registry() -> Registry {
-    Registry::default().with(&iosdb_sim_etcd::Etcd)
+    Registry::default().with(&iosdb_sim_etcd::Etcd).with(&iosdb_sim_etcd::LiveImport)
 }
 
 pub fn new_world() -> World {

@@ -79,7 +79,7 @@ fn unusable_input_is_rejected_with_exit_2() {
     assert_sim_prints(dir, &["--seed", "x"], 2, "not a seed");
     assert_sim_prints(dir, &["--seeds", "5..5"], 2, "no seed in 5..5");
     assert_sim_prints(dir, &["--seeds", "0..9", "--shard", "2/2"], 2, "no shard 2 of 2");
-    assert_sim_prints(dir, &["--seeds", "0..9", "--profile", "wild"], 2, "mixed, protocol, service, lifecycle, long");
+    assert_sim_prints(dir, &["--seeds", "0..9", "--profile", "wild"], 2, "mixed, protocol, service, lifecycle, import");
     assert_sim_prints(dir, &["--seeds", "0..9", "--for", "10"], 2, "a number and a unit");
     assert_sim_prints(dir, &["--seed", "1", "--jobs", "2"], 2, "--seeds");
     assert_sim_prints(dir, &["--seed", "1", "--first"], 2, "--seeds");

@@ -23,7 +23,7 @@ use std::{
 };
 
 fn new_world() -> World {
-    World::new(Registry::default().with(&iosdb_sim_etcd::Etcd))
+    World::new(Registry::default().with(&iosdb_sim_etcd::Etcd).with(&iosdb_sim_etcd::LiveImport))
 }
 
 /// The scenario files in the directories of `scenarios/`, except `failing`, which is not committed.

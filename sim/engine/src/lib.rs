@@ -83,7 +83,7 @@ pub use system_under_test::{Applied, News, Random, Request};
 #[doc(hidden)]
 pub mod internals {
     pub mod choice {
-        pub use crate::choice::{Stream, mix};
+        pub use crate::choice::{Chooser, Stream, mix};
     }
     pub mod coverage {
         pub use crate::coverage::{
@@ -105,8 +105,8 @@ pub mod internals {
     }
     pub mod scenario {
         pub use crate::scenario::{
-            EtcdWorkload, Expect, GATEWAY_REQUEST_TIMEOUT, GatewayLimits, LockRequestKind, MessageKind, Refinement,
-            Retention, check, event, parse,
+            EtcdWorkload, Expect, GATEWAY_REQUEST_TIMEOUT, GatewayLimits, ImportWorkload, LockRequestKind, MessageKind,
+            Refinement, Retention, check, event, parse,
         };
     }
     pub mod store_model {

@@ -90,6 +90,8 @@ oracles! {
     /// An undo writes only the earlier state of the keys that it reverts, never overwrites a newer change, and reports
     /// correctly which keys it has written.
     Undo = "undo", "An undo restores the earlier state, and overwrites no newer change.",
+    /// Checked in scenarios with the workload setting `import`. See `sim/etcd/src/import/oracle/mod.rs`.
+    Import = "import", "An import from etcd keeps other clients' writes, copies no loss, and ends with equal stores.",
     /// The store agrees with a naive model that executes the same log. The oracle compares every reply, every rejection
     /// due to the quota or to an alarm, and the state of every member.
     Model = "model", "The store behaves like a simple reference implementation.",

@@ -338,7 +338,7 @@ fn may_depend(from: &str, to: &str) -> bool {
         "iosdb-store-server" => &["core", "store", "net", "gateway", "server", "config"],
         "iosdb-backup" => &["core", "store", "net", "gateway", "client", "server", "config", "admin"],
         "iosdb-sim" => &["core", "store", "checker", "proof", "typed"],
-        "iosdb-sim-etcd" => &["core", "store", "checker", "gateway", "sim"],
+        "iosdb-sim-etcd" => &["core", "store", "checker", "gateway", "import", "sim"],
         "sim" if to == "chromium" => return true,
         "sim" => &["core", "store", "checker", "sim", "sim-etcd"],
         // Binaries and tests may use every library.

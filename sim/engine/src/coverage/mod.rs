@@ -283,6 +283,14 @@ coverage_points! {
     EtcdWaiterExpired = "etcd_waiter_expired",
     /// A repeated `Lock` or `Campaign` wins with the key that an earlier call has created.
     EtcdRetryWon = "etcd_retry_won",
+    /// An import from etcd says that it is safe to switch.
+    ImportSafeToSwitch = "import_safe_to_switch",
+    /// An import with `--replace` completes its first copy.
+    ImportResumed = "import_resumed",
+    /// An import stops because another client has written to the cluster.
+    ImportMetOtherWriter = "import_met_other_writer",
+    /// An import stops because etcd shows no sign of a key that it would delete.
+    ImportMetUnknownKey = "import_met_unknown_key",
 }
 
 /// The coverage points at which something expires after a long time. Short runs reach some of them with shortened

@@ -19,6 +19,7 @@ mod sampler;
 pub(crate) mod dry_run;
 mod durations;
 mod handovers;
+mod import;
 mod lifecycle;
 mod limits;
 mod links;
@@ -42,7 +43,7 @@ mod users;
 mod zones;
 
 use crate::{
-    scenario::{Action, Cluster, Liveness, Order, Reach, Scenario, Workload},
+    scenario::{Action, Cluster, ImportWorkload, Liveness, Order, Reach, Scenario, Workload},
     world::workload::Registry,
 };
 use changes::add_changes;
@@ -106,7 +107,9 @@ fn scenario_without_roles(registry: &Registry, profile: Profile, seed: u64) -> S
     match profile {
         Profile::Sites => sites_scenario(registry, &mut rng, seed),
         Profile::Mixed => scenario_without_roles(registry, profile.of_seed(seed), seed),
-        Profile::Protocol => {
+        Profile::Import if registry.contains(ImportWorkload::NAME) => import::import_scenario(registry, &mut rng, seed),
+        // A simulation of a user's own service cannot run an import.
+        Profile::Protocol | Profile::Import => {
             let mut scenario = protocol::protocol_scenario(registry, &mut rng, seed);
             scenario.cluster.is_varied = is_varied(seed);
             setups::raise_level_without_old_member(&mut scenario);

@@ -8,6 +8,8 @@ use std::str::FromStr;
 pub(super) const SERVICE_ONE_IN: u64 = 6;
 /// One out of this many of the other seeds is of the profile `lifecycle`.
 const LIFECYCLE_ONE_IN: u64 = 10;
+/// One out of this many of the remaining seeds is of the profile `import`.
+const IMPORT_ONE_IN: u64 = 25;
 
 /// A kind of scenario. [`Profile::ALL`] describes each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Deserialize)]
@@ -18,6 +20,7 @@ pub enum Profile {
     Protocol,
     Service,
     Lifecycle,
+    Import,
     Long,
     Beyond,
     Calm,
@@ -31,10 +34,11 @@ pub enum Profile {
 impl Profile {
     /// All profiles, each with its name and its help text.
     pub const ALL: &[(Profile, &str, &str)] = &[
-        (Profile::Mixed, "mixed", "A mix of profiles: 9 in 12 seeds use protocol, 2 service and 1 lifecycle"),
+        (Profile::Mixed, "mixed", "A mix: 72 % of the seeds use protocol, 17 % service, 8 % lifecycle, 3 % import"),
         (Profile::Protocol, "protocol", "Short runs on a few keys, with frequent crashes, partitions and lost syncs"),
         (Profile::Service, "service", "All faults and features: etcd clients, users, locks, watches, backups"),
         (Profile::Lifecycle, "lifecycle", "Wiped, copied and lost machines, which a simulated operator recovers"),
+        (Profile::Import, "import", "A live import from an etcd that loses data, while other clients write"),
         (Profile::Long, "long", "An hour of busy and idle periods with the default timeouts, to find leaks"),
         (Profile::Beyond, "beyond", "More disk corruption than a cluster can survive; checks only safety"),
         (Profile::Calm, "calm", "No faults"),
@@ -62,6 +66,7 @@ impl Profile {
             Profile::Mixed if Sampler::substream(seed, Substream::Lifecycle).one_in(LIFECYCLE_ONE_IN) => {
                 Profile::Lifecycle
             }
+            Profile::Mixed if Sampler::substream(seed, Substream::Import).one_in(IMPORT_ONE_IN) => Profile::Import,
             Profile::Mixed => Profile::Protocol,
             profile => profile,
         }

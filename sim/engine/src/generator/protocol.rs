@@ -20,6 +20,16 @@ use iosdb_core::Nanos;
 const NODES_MAX: u8 = 5;
 
 pub(super) fn protocol_scenario(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
+    adapted_protocol_scenario(registry, rng, seed, |_| {})
+}
+
+/// A scenario that `adapt` changes before its faults are planned.
+pub(super) fn adapted_protocol_scenario(
+    registry: &Registry,
+    rng: &mut Sampler,
+    seed: u64,
+    adapt: impl FnOnce(&mut Scenario),
+) -> Scenario {
     let has_lease = decide_on_lease(rng, seed);
     let kinds = choose_fault_kinds(rng, FaultChancesInEighths::PROTOCOL, has_lease);
     let mut cluster = std::iter::repeat_with(|| generate_cluster(rng, seed))
@@ -49,6 +59,7 @@ pub(super) fn protocol_scenario(registry: &Registry, rng: &mut Sampler, seed: u6
     if rng.range(1, 5) <= 3 {
         enable_pipelining(rng, &mut scenario);
     }
+    adapt(&mut scenario);
     add_faults(registry, rng, &kinds, &mut scenario);
     Scenario { has_calm_phase: allows_calm_phase(&scenario) && rng.one_in(32), ..scenario }
 }

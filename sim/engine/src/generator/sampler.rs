@@ -104,6 +104,8 @@ pub(crate) enum Substream {
     ConnectionLimits = 160,
     /// Which clients a run of the profile `lifecycle` has.
     FleetClients = 176,
+    /// Whether a seed of a mixed sweep has the profile `import`.
+    Import = 180,
 }
 
 /// Samples integers from one random sequence.

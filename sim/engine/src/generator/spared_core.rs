@@ -33,7 +33,7 @@ pub(super) fn spare_stable_members(rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.overrides.clear();
     // Clients spread their operations over the whole run.
     let in_flight_total = u64::from(scenario.cluster.clients) * u64::from(scenario.workload.in_flight);
-    let pace = run * in_flight_total / u64::from(scenario.workload.ops) * 3 / 2;
+    let pace = run * in_flight_total / u64::from(scenario.workload.ops.max(1)) * 3 / 2;
     scenario.workload.think_time = (Nanos::ZERO, Nanos(round_to_two_digits(pace.max(1))));
 
     let targets_non_stable = |action: &Action| {

@@ -1,8 +1,8 @@
 //! The callers (client identities) of simulated writes, and the check that each write keeps its caller through
 //! forwarding, retries and restarts.
 //!
-//! In a run without users, the caller is a function of session and sequence number. So one session has several callers,
-//! like a session that the gateway shares among its clients.
+//! In a run without users or an import, the caller is a function of session and sequence number. So one session has
+//! several callers, like a session that the gateway shares among its clients.
 
 use super::{Event, Kind, Verdict, model_check::WriteKey};
 use crate::{
@@ -84,7 +84,8 @@ impl Callers<'_> {
     /// Checks the callers in the batches of a message. Executed batches need no separate check, because the ghost
     /// checks by digest that members execute the same bytes.
     fn check_callers(&self, event: &Event<'_>, from: NodeId, message: &PeerMessage) -> Verdict {
-        let callers_of = |key @ (session, sequence): WriteKey| match event.scenario.workload.users {
+        let workload = &event.scenario.workload;
+        let callers_of = |key @ (session, sequence): WriteKey| match workload.users || workload.import.is_enabled() {
             true => event.model().writes.get(&key).map_or(&[][..], |write| &write.callers),
             false => std::slice::from_ref(caller_of(session, sequence)),
         };

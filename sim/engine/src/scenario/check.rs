@@ -1,8 +1,8 @@
 //! Validation of scenarios: everything that they refer to exists, and every number is within its bounds.
 
 use super::{
-    CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, NodeSelector,
-    Override, QUEUE_MAX, Scenario, SizeLimits, Trigger, Workload,
+    CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, ImportWorkload, Line, Links, Liveness, MessageKind,
+    NODES_MAX, NodeSelector, Override, QUEUE_MAX, Scenario, SizeLimits, Trigger, Workload,
 };
 use iosdb_core::{
     Configuration, ConfigurationError, ConfigurationSpec, Nanos, NodeId, NodeSet, QuorumError, QuorumSpec, Time,
@@ -138,8 +138,9 @@ fn check_lifecycle(scenario: &Scenario) -> Result<(), String> {
         "\"lifecycle\" allows only majorities, settings of members and disks, and the delay of the network".into()
     })?;
     // The other kinds of clients could delete the keys of the probes, or keep the probes from writing.
-    let Workload { random_clients, undo, revert, archive, alarms, users, shared_keys, etcd, .. } = scenario.workload;
-    let has_other_clients = random_clients > 0 || archive > Nanos::ZERO || etcd.changes_members;
+    let Workload { random_clients, undo, revert, archive, alarms, users, shared_keys, etcd, import, .. } =
+        scenario.workload;
+    let has_other_clients = random_clients > 0 || archive > Nanos::ZERO || etcd.changes_members || import.is_enabled();
     require(!scenario.is_fleet || !(has_other_clients || undo || revert || alarms || users || shared_keys), || {
         "\"lifecycle\" allows only plain operations, watches, locks, the bank, and etcd clients with their own keys"
             .into()
@@ -158,6 +159,21 @@ fn check_etcd_clients(scenario: &Scenario) -> Result<(), String> {
     })?;
     require(scenario.cluster.gateway_limits.output_bytes_max >= 1, || "gateway_output_bytes_max is 0".into())?;
     require(etcd.buffer_bytes <= 1 << 20, || "etcd_buffer is above 1 MiB".into())
+}
+
+fn check_import(Scenario { cluster, workload, .. }: &Scenario) -> Result<(), String> {
+    /// The model of etcd replays its whole history for each read.
+    const INCIDENTS_MAX: u32 = 1000;
+    let ImportWorkload { changes, other_writes, losses, faults, compactions } = workload.import;
+    require([changes, other_writes, losses, faults, compactions].iter().all(|count| *count <= INCIDENTS_MAX), || {
+        format!("import, or a setting that begins with import_, is above {INCIDENTS_MAX}")
+    })?;
+    // Without wall clocks, changes have no authors. The other settings would give the cluster revisions or callers
+    // that the workload does not expect.
+    let can_import = cluster.clients >= 2 && cluster.wall_clocks && !cluster.restored && !workload.users;
+    require(changes == 0 || can_import && workload.ops == 0, || {
+        "import needs two clients, wall_clocks=on, restored=off, users=off and ops=0".into()
+    })
 }
 
 fn check_cluster(cluster: &Cluster) -> Result<(), String> {
@@ -286,6 +302,7 @@ fn check_workload(scenario: &Scenario) -> Result<(), String> {
     require(workload.value <= KEYS_MAX, || format!("value={} is above {KEYS_MAX}", workload.value))?;
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas add up to more than 100%".into())?;
     check_etcd_clients(scenario)?;
+    check_import(scenario)?;
     let can_archive =
         scenario.cluster.wall_clocks && scenario.cluster.clients > 0 && workload.archive >= Nanos::millis(10);
     require(workload.archive == Nanos::ZERO || can_archive, || {

@@ -442,4 +442,9 @@ record! { Workload {
     "etcd_json" => etcd.uses_json;
     "etcd_members" => etcd.changes_members;
     "etcd_buffer" => etcd.buffer_bytes;
+    "import" => import.changes;
+    "import_other_writes" => import.other_writes;
+    "import_losses" => import.losses;
+    "import_faults" => import.faults;
+    "import_compactions" => import.compactions;
 } }

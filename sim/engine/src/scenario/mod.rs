@@ -57,7 +57,7 @@ pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
 pub use gateway::{GATEWAY_REQUEST_TIMEOUT, GatewayLimits, Retention};
-pub use operation::{EtcdWorkload, LockRequestKind, Operation, StoreCommand, Workload};
+pub use operation::{EtcdWorkload, ImportWorkload, LockRequestKind, Operation, StoreCommand, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
 pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};
@@ -404,7 +404,8 @@ pub enum Liveness {
 impl Scenario {
     /// The names of the workloads that the scenario uses, and that other crates implement.
     pub(crate) fn required_workloads(&self) -> impl Iterator<Item = &'static str> {
-        (self.workload.etcd.clients > 0).then_some(EtcdWorkload::NAME).into_iter()
+        let etcd = (self.workload.etcd.clients > 0).then_some(EtcdWorkload::NAME);
+        etcd.into_iter().chain(self.workload.import.is_enabled().then_some(ImportWorkload::NAME))
     }
 
     /// Whether the plan has an assertion, a lock or a line without a condition. Every line must then take effect.

@@ -253,6 +253,35 @@ pub struct Workload {
     pub user_limits: bool,
     /// The clients that speak etcd's protocol.
     pub etcd: EtcdWorkload,
+    /// The live import from etcd.
+    pub import: ImportWorkload,
+}
+
+/// A live import from a model of etcd, whose keys are as many as [`Workload::keys`]. Each field is a number of
+/// incidents, which happen at random times within [`ImportWorkload::DURATION`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ImportWorkload {
+    /// The transactions of etcd, and the grants and expiries of its leases. If there are none, no import runs.
+    pub changes: u32,
+    /// The writes of another client to the imported keys.
+    pub other_writes: u32,
+    /// The restarts of etcd without its data, from an older backup, or as another cluster.
+    pub losses: u32,
+    /// The kills of the import, the lost connections to etcd, and the harmless restarts of etcd.
+    pub faults: u32,
+    /// The compactions of either store.
+    pub compactions: u32,
+}
+
+impl ImportWorkload {
+    /// The name under which `iosdb-sim-etcd` registers this workload.
+    pub const NAME: &str = "import";
+    /// It does not depend on the length of the run, so that the shrinker can shorten a run without moving an incident.
+    pub const DURATION: Nanos = Nanos::secs(3);
+
+    pub fn is_enabled(&self) -> bool {
+        self.changes > 0
+    }
 }
 
 /// Clients that speak etcd's protocol, through the gateways of the members.
@@ -355,6 +384,7 @@ impl Default for Workload {
             burst: Nanos::ZERO,
             quiet: Nanos::ZERO,
             etcd: EtcdWorkload::default(),
+            import: ImportWorkload::default(),
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_checker::history::{self, CommandReply, LeftOutChanges, StoreCommand};
-use iosdb_core::{Revision, client::ExecutionMode};
+use iosdb_core::{Revision, backup::RESTORE_GAP, client::ExecutionMode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A cursor into the model's changes. The changes before the cursor are *recorded*: they have been passed to the check
@@ -61,6 +61,13 @@ impl World {
         !is_of_workload || self.scenario.planned_keys().any(|planned| planned == key)
     }
 
+    /// Whether the store has skipped at least [`RESTORE_GAP`] revisions from `first` on, as it does for an import.
+    fn skips_whole_gap(&self, first: Revision) -> bool {
+        let model = &self.oracles.model.model;
+        let end = Revision(first.0 + RESTORE_GAP);
+        end <= model.state().revision && model.changes_in(first, end).is_empty()
+    }
+
     /// Records the changes of the model since the last call.
     pub(super) fn record_changes(&mut self) {
         match self.oracles.model.restored_revision {
@@ -82,6 +89,11 @@ impl World {
             self.change_log.next = revision.next();
             let change_number = history::store::change_count(revision);
             let changes = self.oracles.model.model.changes_in(revision, revision.next()).to_vec();
+            if changes.is_empty() && self.skips_whole_gap(revision) {
+                // The history counts revisions modulo the gap, so it does not see these.
+                self.change_log.next = Revision(revision.0 + RESTORE_GAP);
+                continue;
+            }
             if changes.is_empty() {
                 // No change has this revision, because a request made the store skip the revision.
                 self.change_log.omitted_revisions.add(change_number, false, false);

@@ -721,7 +721,7 @@ impl World {
     }
 
     /// Kills a client's process and starts a new one.
-    pub(super) fn crash_client(&mut self, client_id: u8) {
+    pub fn crash_client(&mut self, client_id: u8) {
         let incarnation = self.clients[usize::from(client_id)].incarnation + 1;
         let (machine, members) = self.new_client(client_id, incarnation);
         let client = &mut self.clients[usize::from(client_id)];

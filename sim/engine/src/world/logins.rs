@@ -40,7 +40,10 @@ impl World {
     pub(super) fn set_caller(&mut self, input: &mut Input) {
         let Input::Client { connection, request } = input else { return };
         request.caller = match (self.scenario.workload.users, &request.body) {
-            (false, Body::Write { session, sequence, .. }) => caller_of(*session, *sequence).clone(),
+            (false, Body::Write { session, sequence, payload, .. }) => {
+                let chosen = self.workloads.iter().find_map(|workload| workload.caller_of_write(self, payload));
+                chosen.unwrap_or_else(|| caller_of(*session, *sequence).clone())
+            }
             (true, _) if *connection == OPERATOR_CONNECTION => certified_caller(0),
             (true, _) if !connection.is_local() => self.log_in(*connection),
             _ => return,

@@ -22,7 +22,9 @@ use crate::{
     oracles::WorkloadState,
     scenario::{Action, Scenario, assertion::Observed},
 };
-use iosdb_core::{ConnectionId, Input, Nanos, NodeId, NodeSet, Time, client::ClientOutput, message::ClientResponse};
+use iosdb_core::{
+    Caller, ConnectionId, Input, Nanos, NodeId, NodeSet, Time, client::ClientOutput, message::ClientResponse,
+};
 use std::{any::Any, fmt::Debug};
 
 /// A kind of simulated client. Apart from `name`, `create` and `owns_key`, the world calls a workload only in runs for
@@ -82,6 +84,11 @@ pub trait Workload: Sync {
     /// Whether the workload has a watch that must end before the client reports that it is closed.
     fn has_open_watch(&self, _world: &World, _client: u8) -> bool {
         false
+    }
+
+    /// The caller of a write, if it matters to the workload. Otherwise, the world chooses one.
+    fn caller_of_write(&self, _world: &World, _request: &[u8]) -> Option<Caller> {
+        None
     }
 
     // ---- For workloads that run lines of the plan.
