@@ -8,11 +8,13 @@
 //! | [`Gate`] | which connections reach the node, and when another cluster puts it in quarantine |
 //! | [`Survivor`] | whether one disk may become a new cluster |
 //!
-//! What they must remember is the [`Metadata`]. The binaries and the simulator only perform their steps.
+//! What they must remember is the [`Metadata`]. The binaries and the simulator only perform their steps, and
+//! `sim/recovery/` searches them exhaustively.
 
 mod gate;
 mod joiner;
 mod metadata;
+mod node_state;
 mod probe;
 mod startup;
 mod takeover;
@@ -20,6 +22,7 @@ mod takeover;
 pub use gate::{Contact, Gate, Verdict};
 pub use joiner::{JoinBlocker, Joiner};
 pub use metadata::{JoinedLearner, Metadata};
+pub use node_state::NodeState;
 pub use probe::Probe;
 pub use startup::{Contents, Intent, MemberListRejection, StartRejection, Startup, Step, WhenEmpty};
-pub use takeover::{Survivor, TakeoverRejection, role_after_takeover};
+pub use takeover::{RecoveredDisk, Survivor, TakeoverRejection, role_after_takeover};

@@ -6,7 +6,8 @@
 use super::{Metadata, Probe};
 use crate::{
     configuration::{Configuration, ConfigurationSpec, address::Addresses, role::ConfiguredRole},
-    ids::{ClusterId, DataDirectoryId, Index, NodeId, NodeSet, View},
+    ids::{ClusterId, DataDirectoryId, Index, NodeId, NodeSet, Revision, View},
+    journal::Identity,
     message::{Ancestry, Handshake, MemberState, PeerAddress, Quarantine},
     quorum::{QuorumSpec, QuorumSystem},
     recover::{Recovery, RecoveryError, SurvivingDisk},
@@ -77,25 +78,39 @@ pub fn role_after_takeover<Z: PartialEq>(
     })
 }
 
-impl<S: Service> Survivor<S> {
-    /// Executes all that `disk` holds. The lock must stay until the disk is sealed, so that it accepts nothing more.
-    pub fn new(
-        mut disk: SurvivingDisk<S>,
-        genesis: &Configuration,
-        mut metadata: Metadata,
-    ) -> Result<Self, RecoveryError> {
+/// What the log of a stopped member shows. It depends only on the protocol, and on no rule for takeovers.
+#[derive(Clone, Debug)]
+pub struct RecoveredDisk<S> {
+    pub identity: Identity,
+    /// If so, `identity` and `cluster` are guesses.
+    pub is_identity_lost: bool,
+    pub is_sealed: bool,
+    /// Whether the disk lacks records or a snapshot, or cannot show that it has them all.
+    pub is_incomplete: bool,
+    pub cluster: ClusterId,
+    /// `None` if the disk has every write that its cluster has chosen. Otherwise the members that may have others.
+    pub missing: Option<NodeSet>,
+    /// Every write up to this index is on the disk.
+    pub certain: Index,
+    pub last: Index,
+    /// The time of day of the last write on the disk.
+    pub written: Option<UnixTime>,
+    /// The result of executing all that the disk holds.
+    pub state: Machine<S>,
+    /// The revision, the configuration and the members' addresses after that execution.
+    pub revision: Revision,
+    pub latest: ConfigurationSpec,
+    pub addresses: BTreeMap<NodeId, Addresses>,
+}
+
+impl<S: Service> RecoveredDisk<S> {
+    fn execute(mut disk: SurvivingDisk<S>) -> Result<Self, RecoveryError> {
         let identity = disk.identity.clone();
+        let is_identity_lost = disk.is_identity_lost;
+        let is_sealed = disk.is_sealed;
+        let is_incomplete = disk.is_corrupted();
         let last = disk.last();
         let written = disk.last_write_time();
-        let entered = identity.entered.as_ref().and_then(|epoch| Configuration::new(epoch.spec.clone()).ok());
-        let quorums = entered.as_ref().unwrap_or(genesis).quorums().clone();
-        let is_removed = identity.entered.as_ref().is_some_and(|epoch| epoch.is_removed);
-        // Peers repair a corrupt log, and complete a bootstrap. Nobody does that for the only member.
-        let is_fit = if quorums.members().len() == 1 { !disk.is_corrupted() } else { identity.promised > View::ZERO };
-        let is_cluster_known = !disk.is_identity_lost || metadata.cluster.is_some();
-        let is_corrupted = disk.is_corrupted() && !identity.incarnation.is_retired();
-        let stored_cluster = metadata.cluster.filter(|_| disk.is_identity_lost);
-        let may_vote = is_fit && !disk.is_identity_lost && !disk.is_sealed && !is_removed && !identity.awaits_vote();
 
         let mut recovery = Recovery::default();
         disk.is_sealed = true;
@@ -103,40 +118,78 @@ impl<S: Service> Survivor<S> {
         while recovery.execute_next().is_some() {}
         let certain = recovery.state().ok_or(RecoveryError::NoState)?.applied();
         let missing = (!recovery.is_complete()).then(|| recovery.execute_without_missing());
-        let cluster = stored_cluster.or(recovery.cluster()).expect("a disk was added");
+        let cluster = recovery.cluster().expect("a disk was added");
         let (state, history) = recovery.finish()?;
-        if is_corrupted && state.applied() == Index::ZERO {
+        let epoch = history.epoch_after(state.applied());
+        Ok(Self {
+            identity,
+            is_identity_lost,
+            is_sealed,
+            is_incomplete,
+            cluster,
+            missing,
+            certain,
+            last,
+            written,
+            revision: state.revision(),
+            latest: epoch.configuration.spec().clone(),
+            addresses: epoch.configuration.members().iter().copied().zip(epoch.addresses.iter().cloned()).collect(),
+            state,
+        })
+    }
+}
+
+impl<S: Service> Survivor<S> {
+    /// Executes all that `disk` holds. The lock must stay until the disk is sealed, so that it accepts nothing more.
+    pub fn new(disk: SurvivingDisk<S>, genesis: &Configuration, metadata: Metadata) -> Result<Self, RecoveryError> {
+        Self::of_recovered(RecoveredDisk::execute(disk)?, genesis, metadata)
+    }
+
+    pub fn of_recovered(
+        disk: RecoveredDisk<S>,
+        genesis: &Configuration,
+        mut metadata: Metadata,
+    ) -> Result<Self, RecoveryError> {
+        let identity = disk.identity;
+        let entered = identity.entered.as_ref().and_then(|epoch| Configuration::new(epoch.spec.clone()).ok());
+        let quorums = entered.as_ref().unwrap_or(genesis).quorums().clone();
+        let is_removed = identity.entered.as_ref().is_some_and(|epoch| epoch.is_removed);
+        // Peers repair a corrupt log, and complete a bootstrap. Nobody does that for the only member.
+        let is_fit = if quorums.members().len() == 1 { !disk.is_incomplete } else { identity.promised > View::ZERO };
+        let is_cluster_known = !disk.is_identity_lost || metadata.cluster.is_some();
+        let is_corrupted = disk.is_incomplete && !identity.incarnation.is_retired();
+        let stored_cluster = metadata.cluster.filter(|_| disk.is_identity_lost);
+        let may_vote = is_fit && !disk.is_identity_lost && !disk.is_sealed && !is_removed && !identity.awaits_vote();
+        if is_corrupted && disk.state.applied() == Index::ZERO {
             return Err(RecoveryError::NoState);
         }
-        let epoch = history.epoch_after(state.applied());
-        for (id, addresses) in epoch.configuration.members().iter().zip(&epoch.addresses) {
-            metadata.addresses.entry(*id).or_insert_with(|| addresses.clone());
+        for (id, addresses) in disk.addresses {
+            metadata.addresses.entry(id).or_insert(addresses);
         }
+        let cluster = stored_cluster.unwrap_or(disk.cluster);
         let handshake = Handshake {
             node: identity.node,
             addresses: metadata.addresses.get(&identity.node).cloned().unwrap_or_default(),
             cluster: Some(cluster),
             ancestry: metadata.ancestry.clone(),
             state: MemberState::TakingOver,
-            revision: state.revision(),
-            last,
+            revision: disk.revision,
+            last: disk.last,
             ..Handshake::default()
         };
-        let disk = (cluster, identity.directory_id);
-        let latest = epoch.configuration.spec().clone();
         Ok(Self {
             handshake,
-            missing,
-            certain,
-            written,
+            missing: disk.missing,
+            certain: disk.certain,
+            written: disk.written,
             is_corrupted,
-            disk,
+            disk: (cluster, identity.directory_id),
             is_cluster_known,
             may_vote,
             quorums,
             metadata,
-            state,
-            latest,
+            state: disk.state,
+            latest: disk.latest,
         })
     }
 

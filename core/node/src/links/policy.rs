@@ -3,10 +3,8 @@
 use super::{DialTarget, Links};
 use crate::{
     configuration::membership::Membership,
-    lifecycle::{Contact, Gate},
+    lifecycle::{Contact, Gate, NodeState},
     message::Handshake,
-    node::Node,
-    service::Service,
     time::{Nanos, unix_time::UnixTime},
 };
 use alloc::vec::Vec;
@@ -40,13 +38,13 @@ pub trait HandshakePolicy {
 }
 
 /// The policy of a member whose node is open.
-pub struct GatePolicy<'a, S: Service> {
+pub struct GatePolicy<'a, N> {
     pub gate: &'a mut Gate,
-    pub node: &'a Node<S>,
+    pub node: &'a N,
     pub now: UnixTime,
 }
 
-impl<S: Service> HandshakePolicy for GatePolicy<'_, S> {
+impl<N: NodeState> HandshakePolicy for GatePolicy<'_, N> {
     fn greet(&self, target: DialTarget, address: &str) -> Option<Handshake> {
         Some(match target {
             DialTarget::Member(peer) => self.gate.greet_member(self.node, peer),

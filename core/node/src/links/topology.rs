@@ -4,10 +4,8 @@ use super::{Context, DialTarget, Links};
 use crate::{
     configuration::{address::Addresses, membership::Membership},
     ids::{Epoch, NodeId, NodeSet},
-    lifecycle::{Gate, Probe},
+    lifecycle::{Gate, NodeState, Probe},
     message::PeerAddress,
-    node::Node,
-    service::Service,
 };
 use alloc::{collections::BTreeMap, string::String, vec, vec::Vec};
 use core::net::IpAddr;
@@ -54,7 +52,7 @@ pub struct Topology {
 }
 
 impl Topology {
-    pub fn of<S: Service>(gate: &Gate, node: &Node<S>) -> Self {
+    pub fn of(gate: &Gate, node: &impl NodeState) -> Self {
         let Membership { in_force, commit_index, reservations, .. } = node.membership();
         Self {
             members: node.addresses(),

@@ -10,7 +10,7 @@ mod verdict;
 
 pub use verdict::{Contact, Verdict};
 
-use super::{JoinedLearner, Metadata, Probe, metadata::push_bounded};
+use super::{JoinedLearner, Metadata, NodeState, Probe, metadata::push_bounded};
 use crate::{
     configuration::{Reservation, address::Addresses, membership::Membership, role::ConfiguredRole},
     ids::{ClusterId, DataDirectoryId, NodeId, Revision},
@@ -18,8 +18,7 @@ use crate::{
         AbandonmentStage, Handshake, HandshakeDetails, MemberState, PeerAddress, Quarantine, Relation, Report,
         ReportedRole,
     },
-    node::Node,
-    service::{Service, origin::floor_for_revision},
+    service::origin::floor_for_revision,
     time::{Nanos, unix_time::UnixTime},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec, vec::Vec};
@@ -50,7 +49,7 @@ struct UnlinkedPeer {
 }
 
 /// The metadata has only the first address of a learner. Its reservation may have further ones.
-fn addresses_of_learner<S: Service>(node: &Node<S>, id: NodeId, learner: &JoinedLearner) -> Vec<PeerAddress> {
+fn addresses_of_learner(node: &impl NodeState, id: NodeId, learner: &JoinedLearner) -> Vec<PeerAddress> {
     match node.membership().reservations.get(&id) {
         Some(Reservation { addresses, .. }) if addresses.peer.as_ref() == Some(&learner.peer.address) => {
             PeerAddress::all_of(addresses)
@@ -65,17 +64,17 @@ impl Gate {
     }
 
     /// The first message on a connection that this member has dialed to `peer`.
-    pub fn greet_member<S: Service>(&self, node: &Node<S>, peer: NodeId) -> Handshake {
+    pub fn greet_member(&self, node: &impl NodeState, peer: NodeId) -> Handshake {
         self.handshake(node, &|id, _| id == peer).into_greeting()
     }
 
     /// The first message of a [`Probe`].
-    pub fn greet_address<S: Service>(&self, node: &Node<S>, address: &str) -> Handshake {
+    pub fn greet_address(&self, node: &impl NodeState, address: &str) -> Handshake {
         self.handshake(node, &|_, addresses| addresses.has_peer_address(address)).into_greeting()
     }
 
     /// The response to a caller, whether it is admitted or not.
-    pub fn respond<S: Service>(&self, node: &Node<S>, caller: &Handshake) -> Handshake {
+    pub fn respond(&self, node: &impl NodeState, caller: &Handshake) -> Handshake {
         let own = self.handshake(node, &|_, addresses| addresses.shares_peer_with(&caller.addresses));
         let is_same_cluster = own.cluster == caller.cluster;
         let details = HandshakeDetails {
@@ -89,11 +88,11 @@ impl Gate {
 
     /// A second handshake, which the dialer sends before its `Hello`. A greeting has no details, so the other end would
     /// otherwise not learn of an abandoned takeover before it counts the dialer's vote.
-    pub fn follow_up<S: Service>(&self, node: &Node<S>, response: &Handshake) -> Option<Handshake> {
+    pub fn follow_up(&self, node: &impl NodeState, response: &Handshake) -> Option<Handshake> {
         (!self.metadata.abandonments.is_empty()).then(|| self.respond(node, response))
     }
 
-    fn handshake<S: Service>(&self, node: &Node<S>, is_receiver: &dyn Fn(NodeId, &Addresses) -> bool) -> Handshake {
+    fn handshake(&self, node: &impl NodeState, is_receiver: &dyn Fn(NodeId, &Addresses) -> bool) -> Handshake {
         let Report { status, forks, .. } = node.report();
         let mut voters = node.membership().voters;
         let own = voters.remove(&status.node).filter(|_| node.votes()).map(|disk| disk.addresses);
@@ -125,7 +124,7 @@ impl Gate {
     }
 
     /// The current value of [`HandshakeDetails::extended_successor`].
-    fn extended_successor<S: Service>(&self, node: &Node<S>) -> Option<ClusterId> {
+    fn extended_successor(&self, node: &impl NodeState) -> Option<ClusterId> {
         let is_successor = !self.metadata.ancestry.ancestors.is_empty();
         let has_added_voter = is_successor && node.configuration().spec().voters().len() > 1;
         node.status().cluster.filter(|_| has_added_voter).or(self.metadata.extended_successor)
@@ -133,7 +132,7 @@ impl Gate {
 
     /// The addresses to probe, in addition to dialing the members. The result changes with the metadata, and with the
     /// links to learners.
-    pub fn probes<S: Service>(&self, node: &Node<S>) -> Vec<Probe> {
+    pub fn probes(&self, node: &impl NodeState) -> Vec<Probe> {
         let members = node.addresses();
         if let Some(Quarantine::TakenOver(_)) = self.metadata.quarantine {
             // Find out whether the other members have abandoned the takeover.
@@ -171,7 +170,7 @@ impl Gate {
     ///
     /// Returns a link to close: a member with an empty data directory that is rejected repeats its handshake, because
     /// the other cluster may have bootstrapped meanwhile.
-    pub fn observe<S: Service>(&mut self, node: &Node<S>, now: UnixTime) -> Option<NodeId> {
+    pub fn observe(&mut self, node: &impl NodeState, now: UnixTime) -> Option<NodeId> {
         self.unlinked_peers.retain(|peer| now.since(peer.seen_at) < UNLINKED_PEER_MEMORY);
         let Report { status, rejection, .. } = node.report();
         // A learner passes through old epochs, and is not among the members.
@@ -205,7 +204,7 @@ impl Gate {
         rejection.filter(|_| is_empty).map(|(peer, _)| peer)
     }
 
-    fn observe_members<S: Service>(&mut self, node: &Node<S>) {
+    fn observe_members(&mut self, node: &impl NodeState) {
         let members = node.configuration().members();
         let is_admitted = members.len() == 1 || members.iter().any(|id| *id != node.id() && node.is_linked(*id));
         let metadata = &mut self.metadata;

@@ -13,10 +13,9 @@ use super::{Gate, UNLINKED_PEERS_MAX, UnlinkedPeer, addresses_of_learner};
 use crate::{
     configuration::address::Addresses,
     ids::{ClusterId, Revision},
-    lifecycle::metadata::push_bounded,
+    lifecycle::{NodeState, metadata::push_bounded},
     message::{Abandonment, AbandonmentStage, Ancestry, Handshake, MemberState, Quarantine, Relation},
-    node::Node,
-    service::{Service, origin::first_restored_number},
+    service::origin::first_restored_number,
     time::unix_time::UnixTime,
 };
 use alloc::boxed::Box;
@@ -77,13 +76,13 @@ impl EvidenceOfUse {
 
 /// A revision above all that the cluster of `other` has issued by `now`. That cluster may not have told its revision
 /// yet, but the revision cannot be ahead of the clock.
-pub(super) fn revision_above<S: Service>(other: &Handshake, node: &Node<S>, now: UnixTime) -> Revision {
+pub(super) fn revision_above(other: &Handshake, node: &impl NodeState, now: UnixTime) -> Revision {
     let highest_known = other.revision.max(node.status().revision).min(Abandonment::FLOOR_MAX);
     Revision(first_restored_number(highest_known.0, now.as_nanos()))
 }
 
 impl Gate {
-    pub fn decide<S: Service>(&self, node: &Node<S>, now: UnixTime, contact: Contact<'_>) -> Verdict {
+    pub fn decide(&self, node: &impl NodeState, now: UnixTime, contact: Contact<'_>) -> Verdict {
         let other = contact.other;
         if !other.is_valid() {
             return Verdict::default();
@@ -114,7 +113,7 @@ impl Gate {
 
     /// Whether the cluster that has put this member in quarantine has passed the revision that was recorded for it.
     /// That happens if the first contact preceded its start entry, and that entry has used another clock.
-    fn is_successor_above_floor<S: Service>(&self, node: &Node<S>, contact: Contact<'_>) -> bool {
+    fn is_successor_above_floor(&self, node: &impl NodeState, contact: Contact<'_>) -> bool {
         let Some(Quarantine::TakenOver(successor)) = &self.metadata.quarantine else { return false };
         successor.cluster == contact.other.cluster
             && contact.other.revision > self.metadata.other_cluster_revision
@@ -122,12 +121,12 @@ impl Gate {
     }
 
     /// Whether the other process has proved that it is at the address of a present or former member.
-    fn is_at_known_address<S: Service>(&self, node: &Node<S>, contact: Contact<'_>) -> bool {
+    fn is_at_known_address(&self, node: &impl NodeState, contact: Contact<'_>) -> bool {
         let is_known = |address| self.is_member_address(node, address) || self.is_former_address(address);
         contact.verified_address().is_some_and(is_known)
     }
 
-    pub fn apply<S: Service>(&mut self, node: &Node<S>, now: UnixTime, contact: Contact<'_>, verdict: &Verdict) {
+    pub fn apply(&mut self, node: &impl NodeState, now: UnixTime, contact: Contact<'_>, verdict: &Verdict) {
         let other = contact.other;
         self.unlinked_peers.retain(|known| known.handshake.address() != other.address());
         if verdict.relation.is_some() || verdict.is_quarantined_member {
@@ -146,7 +145,7 @@ impl Gate {
     }
 
     /// `None` if the other process may belong to this cluster.
-    fn relation_to<S: Service>(&self, node: &Node<S>, other: &Handshake) -> Option<Relation> {
+    fn relation_to(&self, node: &impl NodeState, other: &Handshake) -> Option<Relation> {
         let cluster = node.status().cluster;
         let own = &self.metadata.ancestry;
         // Restored members recognize each other by the hash of their backup. As in etcd, their tokens may differ.
@@ -170,14 +169,14 @@ impl Gate {
     }
 
     /// Whether `expected` has a name, and it is not that of this member.
-    fn is_other_name<S: Service>(&self, node: &Node<S>, expected: &Addresses) -> bool {
+    fn is_other_name(&self, node: &impl NodeState, expected: &Addresses) -> bool {
         let own_name = self.metadata.addresses.get(&node.id()).and_then(|own| own.name.as_ref());
         own_name.is_some() && expected.name.is_some() && expected.name.as_ref() != own_name
     }
 
     /// Former addresses are probed for ever, and may be reused by an unrelated cluster. Neither side is misconfigured
     /// then, so neither reports the other.
-    fn is_worth_reporting<S: Service>(&self, node: &Node<S>, relation: Relation, contact: Contact<'_>) -> bool {
+    fn is_worth_reporting(&self, node: &impl NodeState, relation: Relation, contact: Contact<'_>) -> bool {
         if matches!(relation, Relation::Ancestor | Relation::Rival) {
             return true;
         }
@@ -192,7 +191,7 @@ impl Gate {
         }
     }
 
-    fn reason_to_yield<S: Service>(&self, node: &Node<S>, now: UnixTime, contact: Contact<'_>) -> Option<Quarantine> {
+    fn reason_to_yield(&self, node: &impl NodeState, now: UnixTime, contact: Contact<'_>) -> Option<Quarantine> {
         let other = contact.other;
         if self.is_at_known_address(node, contact) && self.is_replaced_by(node, other) {
             Some(Quarantine::TakenOver(Box::new(other.without_details())))
@@ -206,7 +205,7 @@ impl Gate {
     }
 
     /// Whether a voter, a reader, or a learner that has joined has this peer address.
-    fn is_member_address<S: Service>(&self, node: &Node<S>, address: &str) -> bool {
+    fn is_member_address(&self, node: &impl NodeState, address: &str) -> bool {
         let members = node.addresses();
         // A learner that is catching up has an old list of members, but has stored the current one when it joined.
         let mut members = members.values().chain(self.metadata.addresses.values());
@@ -222,7 +221,7 @@ impl Gate {
     }
 
     /// Whether this cluster must stop serving because of the cluster of `other`.
-    fn is_replaced_by<S: Service>(&self, node: &Node<S>, other: &Handshake) -> bool {
+    fn is_replaced_by(&self, node: &impl NodeState, other: &Handshake) -> bool {
         let (Some(cluster), Some(other_cluster)) = (node.status().cluster, other.cluster) else { return false };
         if cluster == other_cluster || self.metadata.is_dismissed(other_cluster) {
             return false;
