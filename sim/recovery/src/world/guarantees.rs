@@ -1,0 +1,255 @@
+//! The first four guarantees. They read the ghost state, and who serves, dials or yields. They never read a member's
+//! metadata, so they hold for any mechanism.
+//!
+//! Each check first decides whether its guarantee is violated. It then names the violation by its circumstances, so
+//! that a known fault does not hide another one.
+
+use super::World;
+use crate::{
+    ghost::{Fact, Origin, Overruling},
+    ids::{ClusterNumber, MachineId, MachineSet},
+    rules::Successor,
+    violation::{Violation, Violations},
+};
+
+/// Checks a state in which nothing changes any more, before its leaders acknowledge their next writes.
+pub fn check_settled(world: &World, violations: &mut Violations) {
+    for leader in world.leaders().iter() {
+        for other in world.leaders().iter().filter(|other| leader < *other) {
+            violations.extend(check_one_writer(world, leader, other));
+        }
+        violations.extend(check_numbers(world, leader));
+    }
+    for machine in world.running().iter() {
+        violations.extend(check_no_false_stop(world, machine));
+    }
+}
+
+/// A member of one cluster, as seen against another cluster.
+#[derive(Clone, Copy)]
+struct Side<'a> {
+    world: &'a World,
+    machine: MachineId,
+    cluster: ClusterNumber,
+    other: ClusterNumber,
+}
+
+impl<'a> Side<'a> {
+    fn new(world: &'a World, machine: MachineId, other: ClusterNumber) -> Self {
+        Self { world, machine, cluster: world.cluster_at(machine).expect("the member has a cluster"), other }
+    }
+
+    /// How the clusters were created that lead to this one, and not to the other.
+    fn own_origins(self) -> impl Iterator<Item = Origin> {
+        self.world.ghost.branch(self.cluster, self.other).map(move |cluster| self.world.ghost.origin(cluster))
+    }
+
+    /// The overrulings in this directory that apply to the other cluster.
+    fn overrulings(self) -> impl Iterator<Item = Overruling> {
+        let ghost = &self.world.ghost;
+        ghost.facts_at(self.machine).filter_map(move |fact| {
+            let Fact::Overruling(overruling) = fact else { return None };
+            let against = overruling.against;
+            let applies = against == self.other || ghost.branch(self.other, self.cluster).any(|known| known == against);
+            applies.then_some(overruling)
+        })
+    }
+
+    fn has_overruled(self) -> bool {
+        self.overrulings().next().is_some()
+    }
+
+    fn has_accepted_overruling(self) -> bool {
+        self.overrulings().any(|overruling| overruling.is_accepted)
+    }
+
+    /// Whether the other cluster comes from a takeover by a member that this one has removed.
+    fn has_removed_survivor(self) -> bool {
+        let ghost = &self.world.ghost;
+        ghost.branch(self.other, self.cluster).any(|cluster| match ghost.origin(cluster) {
+            Origin::Takeover { survivor, .. } => {
+                ghost.facts_at(self.machine).any(|fact| fact == Fact::Removal(survivor))
+            }
+            _ => false,
+        })
+    }
+}
+
+/// Whether a member of one group exchanges handshakes with a member of the other.
+pub fn are_in_contact(world: &World, first: MachineSet, second: MachineSet) -> bool {
+    dials(world, first, second) || dials(world, second, first)
+}
+
+fn dials(world: &World, dialers: MachineSet, acceptors: MachineSet) -> bool {
+    dialers.iter().any(|dialer| !world.machine(dialer).dialed.intersection(acceptors).is_empty())
+}
+
+fn running_members_of(world: &World, cluster: ClusterNumber) -> MachineSet {
+    world.running().filter(|machine| world.cluster_at(machine) == Some(cluster))
+}
+
+/// Whether the serving members on this side are in contact with one of their own that has yielded to the other cluster.
+fn has_report(side: Side<'_>) -> bool {
+    let world = side.world;
+    let has_yielded =
+        |machine| world.machine(machine).data.and_then(|data| data.stop).is_some_and(|stop| stop.by == side.other);
+    let is_voter = |machine| world.directory(side.machine).log.lists(world.directory(machine).disk);
+    let reporters = running_members_of(world, side.cluster).filter(is_voter).filter(has_yielded);
+    are_in_contact(world, world.led_by(side.machine), reporters)
+}
+
+/// Guarantee 1: two clusters of one family that are in contact do not both serve.
+fn check_one_writer(world: &World, first: MachineId, second: MachineId) -> Option<Violation> {
+    let sides =
+        [Side::new(world, first, world.cluster_at(second)?), Side::new(world, second, world.cluster_at(first)?)];
+    let is_direct = are_in_contact(world, world.led_by(first), world.led_by(second));
+    let is_in_contact = is_direct || sides.into_iter().any(has_report);
+    if !is_in_contact || !world.ghost.is_same_family(sides[0].cluster, sides[1].cluster) {
+        return None;
+    }
+    let origins = || sides.into_iter().flat_map(Side::own_origins);
+    let is_mutual = dials(world, world.led_by(first), world.led_by(second))
+        && dials(world, world.led_by(second), world.led_by(first));
+    Some(if sides[0].cluster == sides[1].cluster {
+        Violation::CopiesBothServe
+    } else if !is_direct {
+        Violation::ReportIsIgnored
+    } else if origins().any(|origin| matches!(origin, Origin::Restore { .. })) {
+        Violation::RestoredClusterServesToo
+    } else if sides.into_iter().all(Side::has_overruled) {
+        Violation::BothResumedServe
+    } else if sides.into_iter().any(Side::has_removed_survivor) {
+        Violation::RemovedSurvivorServesToo
+    } else if sides.into_iter().any(Side::has_overruled) {
+        Violation::OverruledClusterServesToo
+    } else if !is_mutual {
+        Violation::ClusterElsewhereServesToo
+    } else {
+        Violation::TwoWriters
+    })
+}
+
+/// Guarantees 2 and 4, for a takeover that the rules have just permitted on `machine`.
+pub fn check_takeover(
+    world: &World,
+    machine: MachineId,
+    successor: &Successor,
+    is_forced: bool,
+    violations: &mut Violations,
+) {
+    let ghost = &world.ghost;
+    let cluster = world.cluster_at(machine).expect("a survivor has a cluster");
+    let is_accepted = is_forced || successor.needs_acceptance;
+    // The writes of other branches were given up when this cluster was created.
+    for (writer, _) in ghost.writes_missing_at(machine).filter(|(writer, _)| ghost.is_in_lineage(cluster, *writer)) {
+        let side = Side::new(world, machine, writer);
+        if side.has_accepted_overruling() || is_accepted && !successor.claims_every_write {
+            continue;
+        }
+        violations.insert(if writer == cluster {
+            Violation::OldCopyClaimsEveryWrite
+        } else if side.has_overruled() {
+            Violation::KnownLossIsNotAccepted
+        } else {
+            Violation::TakeoverClaimsEveryWrite
+        });
+    }
+
+    for responder in successor.responders.intersection(world.serving()).iter() {
+        let side = Side::new(world, responder, cluster);
+        if ghost.is_same_family(side.cluster, cluster) {
+            violations.insert(if side.cluster == cluster {
+                Violation::TakeoverBesideOwnLeader
+            } else if side.own_origins().any(|origin| matches!(origin, Origin::Restore { .. })) {
+                Violation::TakeoverBesideRestoredLeader
+            } else if Side::new(world, machine, side.cluster).has_overruled() {
+                Violation::TakeoverBesideOverruledLeader
+            } else {
+                Violation::TakeoverBesideRelatedLeader
+            });
+        }
+    }
+}
+
+/// Guarantee 3: the next write of `leader` gets a revision above all that its family has issued.
+fn check_numbers(world: &World, leader: MachineId) -> Violations {
+    let log = &world.directory(leader).log;
+    let cluster = log.cluster.expect("a leader has a cluster");
+    let mut violations = Violations::default();
+    for (writer, era) in world.ghost.writes_missing_at(leader) {
+        if era < log.era || !world.ghost.is_same_family(writer, cluster) {
+            continue;
+        }
+        // While both serve, either guarantee 1 is violated, or this is the site that is cut off and cannot be told.
+        if world.leaders().without(leader).iter().any(|other| world.cluster_at(other) == Some(writer)) {
+            continue;
+        }
+        let witnesses = running_members_of(world, writer).filter(|machine| world.directory(machine).log.era >= era);
+        let is_in_contact = are_in_contact(world, world.led_by(leader), witnesses);
+        violations.insert(if writer == cluster {
+            Violation::OldCopyRepeatsRevisions
+        } else if is_in_contact {
+            Violation::RevisionsFallBelowKnownCluster
+        } else if Side::new(world, leader, writer)
+            .overrulings()
+            .any(|known| known.against == writer && known.era >= era)
+        {
+            Violation::RevisionsFallBelowOverruledCluster
+        } else {
+            Violation::RevisionsFallBelowUnseenCluster
+        });
+    }
+    violations
+}
+
+/// Guarantee 4: judges the quarantine that the member on `machine` enters after a handshake with `peer`. Returns `None`
+/// if it follows from an operator's decision that the member has not overruled.
+pub fn judge_stop(world: &World, machine: MachineId, peer: MachineId) -> Option<Violation> {
+    let own = Side::new(world, machine, world.cluster_at(machine).and(world.cluster_at(peer))?);
+    let other = Side::new(world, peer, own.cluster);
+    if !world.ghost.is_same_family(own.cluster, other.cluster) {
+        // A member that has lost its disk may begin an empty cluster in place of the real one. That one has to yield.
+        let is_older_family = world.ghost.lineage(other.cluster).any(|cluster| cluster < own.cluster);
+        let is_mistake = world.ghost.origin(own.cluster) == Origin::Empty && is_older_family;
+        return (!is_mistake).then_some(Violation::StoppedByOtherFamily);
+    }
+    // The peer may only pass on what a quorum of its cluster has accepted.
+    let members = world.all.filter(|member| world.cluster_at(member) == Some(other.cluster));
+    let is_overruled = members.iter().any(|machine| Side { machine, ..other }.has_accepted_overruling());
+    if is_overruled || other.has_removed_survivor() {
+        return None;
+    }
+    if own.overrulings().any(|overruling| overruling.against == other.cluster) {
+        return Some(Violation::StoppedByOverruledCluster);
+    }
+    if own.has_overruled() {
+        return Some(Violation::StoppedByDescendantOfOverruled);
+    }
+    if own.has_removed_survivor() {
+        return Some(Violation::StoppedByRemovedMember);
+    }
+    let peers = running_members_of(world, other.cluster).intersection(world.side_of(peer));
+    let has_quorum = world.is_quorum(&world.directory(peer).log, peers);
+    let is_in_place = |origin| matches!(origin, Origin::Takeover { is_in_place: true, .. });
+    match (own.own_origins().next(), other.own_origins().next()) {
+        (None, Some(_)) => None,
+        // The operator has decided twice without knowing.
+        (Some(_), Some(_)) => (!has_quorum).then_some(Violation::StoppedByRivalWithoutQuorum),
+        // Guarantee 1 needs one of the two to stop, and this one may be a drill.
+        (Some(_), None) if has_quorum && !own.own_origins().all(is_in_place) => None,
+        (_, None) => Some(Violation::StoppedByReplacedCluster),
+    }
+}
+
+/// Guarantee 4: the cluster of `machine` is not kept from serving by quarantines without a justification.
+fn check_no_false_stop(world: &World, machine: MachineId) -> Option<Violation> {
+    let data = world.machine(machine).data?;
+    let violation = data.stop?.violation?;
+    let members = running_members_of(world, world.cluster_at(machine)?).intersection(world.side_of(machine));
+    let healthy = members.filter(|member| {
+        let data = world.machine(member).data.expect("a running member has data");
+        data.directory.retirement.is_none() && data.stop.is_none_or(|stop| stop.violation.is_some())
+    });
+    let is_stopped = members.intersection(world.serving()).is_empty() && world.is_quorum(&data.directory.log, healthy);
+    is_stopped.then_some(violation)
+}
