@@ -71,7 +71,8 @@ impl Poll {
         problem.member.map(|position| &self.machines[position])
     }
 
-    /// Whether the remedy of `problem` sends the operator to other machines, because it cannot tell what runs there, or because another cluster has replaced this one.
+    /// Whether the remedy of `problem` sends the operator to other machines: it cannot tell what runs there, or another
+    /// cluster has replaced this one.
     pub(super) fn refers_elsewhere(&self, problem: &Problem) -> bool {
         let is_unseen =
             |machine: &PolledMachine| machine.response.as_ref().is_err_and(|silence| silence.directory.is_none());
