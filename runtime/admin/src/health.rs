@@ -9,7 +9,7 @@ use iosdb_config::ConfigError;
 use iosdb_core::{
     Nanos,
     diagnosis::describe_missing_leader,
-    message::{Body, ClientRequest, ClientResponse, Rejection},
+    message::{Body, ClientRequest, ClientResponse, Rejection, ReportedRole},
 };
 use iosdb_engine_client::{
     MemberError,
@@ -222,6 +222,19 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> R
         {
             register(&leader.endpoint)
         }
+        // A leader without room for another connection still commits the requests that its followers forward.
+        result if is_overloaded(&result.1) => {
+            let is_follower = |member: &&PolledMember| {
+                member
+                    .status()
+                    .is_some_and(|status| status.cluster == Some(cluster_id) && status.role == ReportedRole::Follower)
+            };
+            let mut results = members.iter().filter(is_follower).map(|follower| register(follower.queried_address()));
+            let forwarded = results.find(|(_, response)| !is_overloaded(response));
+            forwarded
+                .filter(|(_, response)| matches!(response, Ok(ClientResponse::Registered { .. })))
+                .unwrap_or(result)
+        }
         result => result,
     };
     match response {
@@ -235,6 +248,10 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> R
         Ok(other) => Err(failed(MemberError::from_response(other))),
         Err(error) => Err(failed(error.into())),
     }
+}
+
+fn is_overloaded<E>(response: &Result<ClientResponse, E>) -> bool {
+    matches!(response, Ok(ClientResponse::Rejected { rejection: Rejection::Overloaded { .. }, .. }))
 }
 
 /// The result for one member, or for the cluster.

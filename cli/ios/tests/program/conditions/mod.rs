@@ -361,6 +361,24 @@ fn exceeded_client_limits_are_reported() {
 }
 
 #[test]
+fn a_leader_without_room_for_connections_is_not_reported_as_an_outage() {
+    let cluster = Cluster::start(3, "[node]\nclients_max = 10\n");
+    let leader = cluster.leader();
+    let hello = iosdb_core::message::ClientRequest::new(0, iosdb_core::message::Body::Hello);
+    let hello = iosdb_core::wire::Encoder::default().encode(&hello).unwrap().concat();
+    let open = |_| {
+        let mut socket = connect(cluster.client_address(leader));
+        // The write can fail, because the member might close the connection first.
+        let _ = socket.write_all(&hello);
+        socket
+    };
+    let _idle_connections = Vec::from_iter((0..12).map(open));
+    assert_reported(&cluster, leader, "connections-refused");
+    let output = String::from_utf8(cluster.command(&["doctor"]).output().unwrap().stdout).unwrap();
+    assert!(output.contains("leads, and a commit took"), "{output}");
+}
+
+#[test]
 fn changed_address_is_reported() {
     let mut cluster = Cluster::start(1, "");
     cluster.leader();
