@@ -33,7 +33,11 @@ pub(super) fn bootstrapping(subject: &Subject<'_>) -> Remedy {
     }
     let has_conflict =
         observations.members.iter().any(|member| matches!(member.quarantine(), Some(Quarantine::ClusterConflict(_))));
-    let step = if has_conflict { Step::ResolveQuarantinesFirst } else { Step::CompleteBootstrap };
+    let step = match peer_in_other_cluster(subject) {
+        _ if has_conflict => Step::ResolveQuarantinesFirst,
+        Some(other) => Step::CompareInitialMembers { other },
+        None => Step::CompleteBootstrap,
+    };
     let mut remedy = Remedy::from(step);
     if observations.is_bootstrap_incomplete() {
         remedy = remedy.or_else(LastResort::RebuildUnfinishedCluster);
@@ -42,6 +46,22 @@ pub(super) fn bootstrapping(subject: &Subject<'_>) -> Remedy {
         remedy = remedy.or_else(LastResort::StartOver);
     }
     remedy
+}
+
+/// The position of a member that has the address of one of the subject's peers, and whose cluster has served without
+/// the subject.
+fn peer_in_other_cluster(subject: &Subject<'_>) -> Option<usize> {
+    let expected = &subject.report.host.peer_addresses;
+    let own_address = expected.get(&subject.status.node)?;
+    subject.observations.members.iter().position(|member| {
+        member.report().is_some_and(|Report { status, host, .. }| {
+            let address = host.peer_addresses.get(&status.node);
+            status.view > View::ZERO
+                && status.cluster != subject.status.cluster
+                && address.is_some_and(|address| expected.values().any(|peer| peer == address))
+                && host.peer_addresses.values().all(|peer| peer != own_address)
+        })
+    })
 }
 
 /// Whether no member has ever served, and some of them reject each other as members of another cluster, or wait for

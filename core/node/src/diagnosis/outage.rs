@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     configuration::Configuration,
-    ids::{NodeId, NodeSet},
-    message::{Report, Status, Storage},
+    ids::{Index, NodeId, NodeSet},
+    message::{Report, ReportedRole, Status, Storage},
     quorum::QuorumSystem,
 };
 use alloc::{
@@ -147,6 +147,8 @@ fn survivors<'a>(observations: &Observations<'a>) -> impl Iterator<Item = (usize
         .filter(move |(_, report)| cluster.is_some() && report.status.cluster == cluster)
         .filter(|(_, report)| report.quarantine.as_ref().is_none_or(|reason| reason.marker_incarnation().is_some()))
         .map(|(position, report)| (position, &report.status))
+        // A new disk has nothing to take over until it has received its first snapshot or entries.
+        .filter(|(_, status)| status.role != ReportedRole::Learner || status.applied > Index::ZERO)
 }
 
 /// The survivor with the most recent log. In a tie, a member that takes part in consensus is preferred.

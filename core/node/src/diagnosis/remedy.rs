@@ -99,6 +99,11 @@ pub enum Step {
     // Consensus.
     /// Start the initial members that are missing.
     CompleteBootstrap,
+    /// The member at position `other` has the address of an initial member, and runs in a cluster without this one.
+    /// Find out which list of initial members is the intended one.
+    CompareInitialMembers {
+        other: usize,
+    },
     /// Other initial members are in quarantine. Follow their remedies.
     ResolveQuarantinesFirst,
     /// Wait until the new disk has copied the data from the cluster of `leader`.

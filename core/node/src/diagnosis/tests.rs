@@ -205,3 +205,30 @@ fn the_addresses_of_an_earlier_epoch_are_not_compared() {
     }
     assert_eq!(corrections(reports), []);
 }
+
+#[test]
+fn members_that_wait_for_a_peer_are_told_that_it_has_begun_a_cluster_of_its_own() {
+    let waiting = |id| {
+        let mut report = cut_off(id);
+        report.status = Status { role: ReportedRole::Bootstrapping, cluster: None, view: View::ZERO, ..report.status };
+        report
+    };
+    let mut alone = healthy(0);
+    alone.status.members = vec![NodeId(0)];
+    alone.status.reachable = vec![NodeId(0)];
+    alone.host.peer_addresses = [(NodeId(0), "h2:1".to_owned())].into();
+    alone.client_addresses = [(NodeId(0), "h2:2".to_owned())].into();
+    let remedies = remedies(&[Ok(waiting(0)), Ok(waiting(1)), Ok(alone)]);
+    let compare = Remedy::from(Step::CompareInitialMembers { other: 2 });
+    assert_eq!(remedies[..2], [(Some(0), compare.clone()), (Some(1), compare)]);
+}
+
+#[test]
+fn a_new_disk_without_any_state_is_not_offered_for_a_takeover() {
+    let mut empty = copying();
+    empty.status = Status { applied: Index::ZERO, commit_index: Index::ZERO, ..empty.status };
+    for (learner, offer) in [(copying(), LastResort::TakeOver { survivor: 2 }), (empty, LastResort::Rebuild)] {
+        let remedies = remedies(&[Err(SilenceCause::Unreachable), Err(SilenceCause::Unreachable), Ok(learner)]);
+        assert_eq!(remedies[0].1.last_resorts, [offer]);
+    }
+}

@@ -13,11 +13,15 @@ use crate::{
 use iosdb_config::shell_commands::{find_listener_command, quoted};
 use iosdb_core::{
     NodeId,
-    diagnosis::{AddressCorrection, Problem, Step, conditions},
+    diagnosis::{AddressCorrection, AddressKind, Problem, Step, conditions},
 };
 
 const START_QUORUM_HINT: &str = "start the stopped members, because electing a leader needs a quorum. If they are \
     already running, check the network between the members";
+
+/// With etcd's flags, a member's id is its position among the sorted names. So ids say nothing while the lists differ.
+const ALIGN_INITIAL_CLUSTER_HINT: &str = "give all members the same --initial-cluster, and restart those whose list \
+    you change. A missing or mistyped name in one list also shows as a wrong address";
 
 /// The hint for the step of `problem`.
 #[expect(clippy::too_many_lines, reason = "one case for each step")]
@@ -63,6 +67,14 @@ pub(super) fn hint(problem: &Problem, members: &[PolledMember]) -> Hint {
         Step::RemountOrRescue => remount_or_rescue(&subject()),
 
         Step::CompleteBootstrap => complete_bootstrap(&subject()),
+        Step::CompareInitialMembers { other } => format!(
+            "the member at {} runs where this member expects a peer, but belongs to a cluster that does not list this \
+             one. Compare their lists of initial members. If that cluster is the right one, add this member to it. If \
+             the other list is wrong, export what clients have written there, correct the list, and start that member \
+             with a new data directory",
+            members[*other].endpoint
+        )
+        .into(),
         Step::ResolveQuarantinesFirst => "other members of this new cluster are in quarantine, because an older \
             cluster with the same token was still running when they started. Follow the steps for those members first"
             .into(),
@@ -122,6 +134,9 @@ pub(super) fn hint(problem: &Problem, members: &[PolledMember]) -> Hint {
         Step::SeparateClusters => "pass only endpoints of one cluster to --endpoints".into(),
         Step::CheckMemberIds => check_member_ids(&subject()),
         Step::CorrectAddresses(corrections) => correct_addresses(&subject(), corrections),
+        Step::FindAddress(_) if subject().has_etcd_flags() && subject().status.cluster.is_none() => {
+            ALIGN_INITIAL_CLUSTER_HINT.into()
+        }
         Step::FindAddress(node) => format!(
             "start {node}, and add its current client address to --endpoints. The configurations disagree on where it \
              is, and the outdated ones may be the majority"
@@ -311,14 +326,17 @@ fn check_member_ids(subject: &Subject<'_>) -> Hint {
 fn correct_addresses(subject: &Subject<'_>, corrections: &[AddressCorrection]) -> Hint {
     if subject.has_etcd_flags() {
         if subject.status.cluster.is_none() {
-            let entries =
-                corrections.iter().map(|correction| format!("{} for {}", correction.address, correction.node));
-            let list = Vec::from_iter(entries).join(", ");
-            return format!("put the address {list} into --initial-cluster, and restart the member").into();
+            return ALIGN_INITIAL_CLUSTER_HINT.into();
         }
-        return "set the correct address with `etcdctl member update`, because the address flags apply only at the \
-            first start"
-            .into();
+        // A member that has the right address already would see nothing to change.
+        let peers = corrections.iter().filter(|correction| correction.kind == AddressKind::Peer);
+        let entries = Vec::from_iter(peers.map(|correction| format!("{} for {}", correction.address, correction.node)));
+        let addresses = if entries.is_empty() { "the correct address".to_owned() } else { entries.join(" and ") };
+        return format!(
+            "set {addresses} with `etcdctl member update`, and pass only this member in --endpoints. The address flags \
+             apply only at the first start"
+        )
+        .into();
     }
     let entries = corrections.iter().map(|AddressCorrection { kind, node, address }| {
         format!("{} = \"{address}\" for member {}", kind.name(), node.0)
@@ -329,8 +347,8 @@ fn correct_addresses(subject: &Subject<'_>, corrections: &[AddressCorrection]) -
 
 fn move_or_revert(subject: &Subject<'_>, recorded: &str, configured: &str) -> Hint {
     let text = format!(
-        "if the new address is a mistake, put {recorded} back into {}, and restart the member. If the member has \
-         moved, tell the cluster its new address (add --peer if the peer address has changed too)",
+        "if {recorded} is the right address, write it into {}, correct the peer address there too, and restart the \
+         member. If {configured} is right, tell the cluster (add --peer if the peer addresses differ too)",
         subject.config_file()
     );
     let arguments = format!("member move {} --client {}", subject.status.node.0, quoted(configured));

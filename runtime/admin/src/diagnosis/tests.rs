@@ -238,6 +238,7 @@ fn further_remedies() -> Vec<Remedy> {
     let more_steps = [Step::CheckMemberIds, Step::ListenOnNetwork, Step::CorrectAddresses(Vec::new()), moved];
     let mut remedies = Vec::from_iter(steps.into_iter().chain(more_steps).map(Remedy::from));
     remedies.extend([
+        Step::CompareInitialMembers { other: 0 }.into(),
         Step::Reserve { leader: NodeId(0) }.into(),
         Step::AddMember { needs_force: true }.into(),
         Remedy { may_need_format: true, ..Step::PutDirectoryBack.into() },

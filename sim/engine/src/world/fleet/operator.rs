@@ -215,7 +215,7 @@ impl World {
             (Step::CorrectAddresses(corrections), Some(leader), Some(status))
                 if status.cluster == self.cluster_at(leader) =>
             {
-                self.update_addresses(leader, corrections)
+                self.update_addresses(machine_id, corrections)
             }
             _ => false,
         }

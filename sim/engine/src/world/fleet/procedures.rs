@@ -71,11 +71,11 @@ impl World {
         self.start_with_command(machine_id, CommandLine { members, ..command });
     }
 
-    /// Records the correct addresses of members in the cluster of `leader`.
-    pub(super) fn update_addresses(&mut self, leader: NodeId, corrections: &[AddressCorrection]) -> bool {
+    /// Asks the member that has wrong addresses to record the correct ones for its whole cluster.
+    pub(super) fn update_addresses(&mut self, machine_id: NodeId, corrections: &[AddressCorrection]) -> bool {
         let moves = corrections.iter().map(|correction| (correction.node, addresses_of(machine_of(correction))));
         self.edit_members(
-            leader,
+            machine_id,
             &Edit { moves: moves.collect(), ..Edit::default() },
             "correct the addresses of members",
         )
