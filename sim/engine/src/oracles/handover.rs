@@ -2,7 +2,8 @@
 //! an election timeout.
 //!
 //! `docs/reference/faults.md` promises that for a healthy cluster. So the oracle applies only if no member and no link
-//! has had a fault for an election timeout before the request, and none has one until the verdict.
+//! has had a fault for an election timeout before the request, and none has one until the verdict. With leases, the
+//! followers must have been healthy for the duration of a lease longer.
 
 use super::{Event, Kind, Verdict};
 use crate::{oracle::Oracle, rate::limits_resources, scenario::Action};
@@ -52,13 +53,23 @@ impl Handover {
     fn on_request(&mut self, event: &Event<'_>, id: NodeId, to: Option<NodeId>) {
         let spec = event.availability().latest_configuration().spec();
         let has_successor = spec.members.iter().any(|other| *other != id && to.is_none_or(|to| to == *other));
+        // A member that has restarted promises nothing for the duration of a lease, because it may have granted one.
+        let may_promise = |other: &NodeId| {
+            let ready_at = event.availability().undisturbed_since(*other) + event.election_timeouts(1);
+            *other == id || spec.lease.is_none_or(|lease| event.now >= ready_at + lease.duration)
+        };
         let is_calm = self.calm.is_some_and(|calm| {
             calm.leader == id
                 && event.member(id).led_view == Some(calm.view)
                 && event.now >= calm.since + event.election_timeouts(1)
         });
         // With roles, the members that may take over depend on more than their health.
-        if is_calm && has_successor && spec.roles.is_empty() && self.requested_at.is_none() {
+        if is_calm
+            && has_successor
+            && spec.members.iter().all(may_promise)
+            && spec.roles.is_empty()
+            && self.requested_at.is_none()
+        {
             self.requested_at = Some(event.now);
         } else {
             *self = Self::default();
