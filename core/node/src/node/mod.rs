@@ -824,11 +824,15 @@ impl<S: Service> Node<S> {
             self.with_context(out, Replica::start);
         }
         self.with_context(out, Replica::release);
-        if self.phase == Phase::Running {
-            self.advance_snapshots(out);
+        if self.participates() {
+            if self.phase == Phase::Running {
+                self.advance_snapshots(out);
+            } else {
+                // The successor cannot lead until it has the entries that only this member's snapshot holds.
+                self.deliver_blocks(out);
+            }
             self.with_context(out, Replica::send_evicted_batches);
-            // Either of the two calls above may have committed the rest of the epoch, which invalidates the confirmed
-            // reads.
+            // The calls above may have committed the rest of the epoch, which invalidates the confirmed reads.
             self.with_context(out, Replica::end_epoch);
         }
         self.estimate_execution();

@@ -242,7 +242,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Passes each block that was read from disk to the client or peer that waits for it.
-    fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
         while let Some((meta, number, read)) = self.journal.take_block_read() {
             if self.is_loading_block(&meta, number) {
                 self.load_block(out, number, read);
