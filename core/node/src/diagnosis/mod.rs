@@ -72,7 +72,7 @@ impl Problem {
     }
 }
 
-/// The problems of each member, in the order of the observations.
+/// The problems of each member, in the order of the observations, unless that order could stop a quorum.
 pub fn diagnose_members(observations: &Observations<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (position, member) in observations.members.iter().enumerate() {
@@ -83,6 +83,12 @@ pub fn diagnose_members(observations: &Observations<'_>) -> Vec<Problem> {
                 problems.push(Problem::new(MEMBER_DOWN, Some(position), diagnosis));
             }
         }
+    }
+    // A step may restart its member. If the cluster survives no further failure, the lost members must return first.
+    if let Some(survival) = ClusterSurvival::of(observations).filter(ClusterSurvival::is_at_its_limit) {
+        let is_lost = |member: &Observation<'_>| member.node.is_none_or(|node| survival.down.contains_key(&node));
+        problems
+            .sort_by_key(|problem| !problem.member.is_some_and(|position| is_lost(&observations.members[position])));
     }
     problems.into_iter().map(|problem| guard(observations, problem)).collect()
 }

@@ -78,6 +78,11 @@ impl ClusterSurvival {
         self.leader.is_some() && self.layout.configuration.quorums().has_phase2_quorum(working)
     }
 
+    /// Whether the cluster commits writes although members are down, and would not survive another failure.
+    pub(super) fn is_at_its_limit(&self) -> bool {
+        self.commits() && !self.down.is_empty() && self.layout.survival(self.lost()).tolerated_failures() == 0
+    }
+
     /// The warning for a layout that survives no failure even if all its members work. A single-member cluster gets
     /// none, because nobody expects it to survive one.
     pub(super) fn problem(&self) -> Option<Problem> {

@@ -232,3 +232,12 @@ fn a_new_disk_without_any_state_is_not_offered_for_a_takeover() {
         assert_eq!(remedies[0].1.last_resorts, [offer]);
     }
 }
+
+#[test]
+fn a_stopped_member_is_started_before_one_that_the_quorum_needs_is_touched() {
+    let mut full = healthy(1);
+    full.host.rejections.connections = 1;
+    let remedies = remedies(&[Ok(healthy(0)), Ok(full), Err(SilenceCause::Stopped)]);
+    assert_eq!((remedies[0].0, &remedies[0].1.step), (Some(2), &Step::Start));
+    assert_eq!(remedies[1].0, Some(1));
+}
