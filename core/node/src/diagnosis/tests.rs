@@ -235,9 +235,13 @@ fn a_new_disk_without_any_state_is_not_offered_for_a_takeover() {
 
 #[test]
 fn a_stopped_member_is_started_before_one_that_the_quorum_needs_is_touched() {
-    let mut full = healthy(1);
+    let [leader, mut full] = [0, 1].map(|id| {
+        let mut report = healthy(id);
+        report.status.reachable = vec![NodeId(0), NodeId(1)];
+        report
+    });
     full.host.rejections.connections = 1;
-    let remedies = remedies(&[Ok(healthy(0)), Ok(full), Err(SilenceCause::Stopped)]);
+    let remedies = remedies(&[Ok(leader), Ok(full), Err(SilenceCause::Stopped)]);
     assert_eq!((remedies[0].0, &remedies[0].1.step), (Some(2), &Step::Start));
     assert_eq!(remedies[1].0, Some(1));
 }
