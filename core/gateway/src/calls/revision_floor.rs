@@ -16,7 +16,7 @@ use crate::{
     status::MemberStatus,
 };
 use iosdb_core::{ClusterId, Incarnation, Index, Nanos, Revision, Time, Unavailable};
-use std::{future::poll_fn, task::Poll};
+use std::{future::poll_fn, pin::pin, task::Poll};
 
 /// How often a gateway without a floor checks whether its member can serve, and how soon it repeats a failed read.
 const CHECK_INTERVAL: Nanos = Nanos::millis(100);
@@ -106,6 +106,18 @@ impl Call {
             })
         };
         self.wait_while(|| self.is_behind() && !is_survivor()).await
+    }
+
+    /// Like [`Call::wait_for_local_state`], but a member without a leader rejects the call meanwhile, as it does any
+    /// other call of the service `KV`. Another member may be able to serve it.
+    pub async fn wait_before_serializable_read(&self) -> Result<(), Error> {
+        let waiting_since = self.now();
+        let mut wait = pin!(self.wait_for_local_state());
+        poll_fn(|context| match wait.as_mut().poll(context) {
+            Poll::Pending => self.due_rejection(waiting_since).map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            result => result,
+        })
+        .await
     }
 
     async fn wait_while(&self, must_wait: impl Fn() -> bool) -> Result<(), Error> {

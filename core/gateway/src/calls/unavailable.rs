@@ -76,7 +76,7 @@ impl Call {
 
     /// The error for a call that has waited since `waiting_since`, if its rejection is due. If the rejection is due
     /// later, sets a timer for it.
-    fn due_rejection(&self, waiting_since: Time) -> Option<Error> {
+    pub(super) fn due_rejection(&self, waiting_since: Time) -> Option<Error> {
         if self.shared.borrow().is_stopping {
             return Some(self.options.rejection(error::STOPPED));
         }

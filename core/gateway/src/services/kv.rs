@@ -95,7 +95,7 @@ async fn read_first_page(
     strategy: ReadStrategy,
 ) -> Result<(Revision, PartialRange), Error> {
     if request.serializable {
-        call.wait_for_local_state().await?;
+        call.wait_before_serializable_read().await?;
     }
     let mut operations = Vec::new();
     ranges::encode_operations(request, strategy, &mut operations);
@@ -238,7 +238,7 @@ pub(super) async fn execute_transaction(
 ) -> Result<(Revision, PartialTxn), Error> {
     let (mode, payload) = transactions::encode(transaction, has_overlap, strategy, compacted_revision(call));
     if mode == ranges::read_mode(true) {
-        call.wait_for_local_state().await?;
+        call.wait_before_serializable_read().await?;
     }
     let (revision, reply) = call.execute(mode, payload).await?;
     Ok((revision, transactions::decode_result(transaction, strategy, revision, &reply)?))
