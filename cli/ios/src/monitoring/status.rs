@@ -82,7 +82,11 @@ impl StatusReport<'_> {
 
     fn problems(&self) -> impl Iterator<Item = Diagnostic> {
         let of_cluster = self.diagnostics.iter().filter(|diagnostic| diagnostic.member.is_none());
-        let of_members = (0..self.members.len()).filter_map(|position| self.first_problem_of(position));
+        // The members keep the order of the diagnosis, in which it is safe to follow the steps.
+        let of_members = self.diagnostics.iter().filter(|diagnostic| {
+            let first = diagnostic.member.and_then(|position| self.first_problem_of(position));
+            first.is_some_and(|first| std::ptr::eq(first, *diagnostic))
+        });
         merge_cluster_wide(of_cluster.chain(of_members).cloned()).into_iter()
     }
 
