@@ -144,9 +144,10 @@ impl Permissions {
         range: (Index, Index),
     ) -> Option<bool> {
         let action = action_of(body)?;
-        // An operator's request is checked when it arrives.
-        let mut states =
-            model.states_during(if matches!(body, Body::Admin(_)) { (*arrived_at, range.1) } else { range });
+        // An operator's request is checked when it arrives. A keep-alive is checked when it is executed, but a follower
+        // may learn of the result only later.
+        let is_checked_earlier = matches!(body, Body::Admin(_) | Body::KeepAlive { .. });
+        let mut states = model.states_during(if is_checked_earlier { (*arrived_at, range.1) } else { range });
         let verdict = |state: &State, action| state.authorize(caller.borrowed(), action);
         Some(match (body, response) {
             (_, ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. }) => {

@@ -111,6 +111,12 @@ impl World {
             process.impairment.bandwidth = 0;
             process.impairment.throughput = 0;
         }
+        // A majority decides whose state is right, whatever the quorum system. So unless the stable members are one,
+        // wrong hashes of the others would stop their leader forever.
+        let members: NodeSet = self.ghost_ref().last_members().iter().copied().collect();
+        if 2 * self.budget.stable_members().intersection(members).len() <= members.len() {
+            self.processes.iter_mut().for_each(|process| process.impairment.reports_wrong_hashes = false);
+        }
         self.heal_nodes(self.budget.stable_members());
         if !self.is_bootstrapped() {
             self.heal_nodes(self.processes.iter().map(|process| process.id).collect());

@@ -71,13 +71,13 @@ impl Poll {
         problem.member.map(|position| &self.machines[position])
     }
 
-    /// Whether the remedy of `problem` sends the operator to other machines: it cannot tell what runs there, or another
-    /// cluster has replaced this one.
+    /// Whether the remedy of `problem` sends the operator to other machines: it cannot tell what runs there, or they
+    /// belong to another cluster of the same origin.
     pub(super) fn refers_elsewhere(&self, problem: &Problem) -> bool {
         let is_unseen =
             |machine: &PolledMachine| machine.response.as_ref().is_err_and(|silence| silence.directory.is_none());
         problem.remedy.blind_spot.is_some()
-            || problem.remedy.step == Step::RedirectClients
+            || matches!(problem.remedy.step, Step::RedirectClients | Step::StopRelatedMember)
             || self.subject_of(problem).is_some_and(is_unseen)
     }
 
