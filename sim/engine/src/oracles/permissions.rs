@@ -14,6 +14,7 @@
 
 use super::{
     Event, Kind, Verdict,
+    availability::has_lost_state,
     model_check::{ModelCheck, WriteKey},
 };
 use crate::{
@@ -103,7 +104,16 @@ impl Permissions {
             // The member has detected memory corruption, and has discarded what it computed in this step.
             Kind::Stepped { outputs: [.., Output::Fence(Fault::Memory)], .. } => {}
             Kind::Stepped { id, outputs, .. } => {
-                self.check_permissions(event, id, (self.applied_before, event.applied(id)), outputs)?
+                let applied = event.applied(id);
+                // A member that has dropped its state to load a snapshot is at index 0, but keeps its users.
+                let has_dropped_state =
+                    applied == Index::ZERO && event.cluster.node(id).is_some_and(|node| has_lost_state(&node.status()));
+                let range = if has_dropped_state {
+                    (applied, event.model().last_index())
+                } else {
+                    (self.applied_before, applied)
+                };
+                self.check_permissions(event, id, range, outputs)?
             }
             _ => {}
         }
