@@ -60,6 +60,7 @@ fn restore_suggests_starting_the_member_only_if_it_is_not_running() {
     let mut new_cluster = unformatted_cluster(2);
     new_cluster.start_member_with_setup(0, "export IOS_NODE_REPLACE=auto");
     eventually("n0 waits for its data", || new_cluster.log(0).contains("this member waits"));
+    eventually("n0 listens for clients", || std::net::TcpStream::connect(new_cluster.client_address(0)).is_ok());
     let TextOutput { stderr: stderr_while_waiting, .. } = restore(&new_cluster, 0, &file, &[]);
     assert!(
         stderr_while_waiting.contains("continues by itself") && !stderr_while_waiting.contains("start this member"),
