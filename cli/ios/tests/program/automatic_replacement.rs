@@ -78,7 +78,7 @@ fn restarted_replacement_waits_for_a_quorum() {
 #[test]
 fn an_empty_directory_waits_while_the_old_disk_is_in_use() {
     let cluster = Cluster::start(3, AUTO_REPLACE);
-    cluster.ios(&["health"]);
+    cluster.ios(&["health", "--wait"]);
     let data = cluster.root.path().join("second");
     let log = cluster.root.path().join("second.log");
     let config = cluster.config();

@@ -84,7 +84,7 @@ fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
         assert_eq!(cluster.wait(id), Some(0), "a removed member does not run again");
     }
     // The health check passes although the configuration file still lists the removed members.
-    cluster.ios(&["health"]);
+    cluster.ios(&["health", "--wait"]);
     removed_members.into_iter().for_each(|id| cluster.remove_machine(id));
     let remaining = voters(&cluster);
     assert!(remaining.len() == 3 && removed_members.iter().all(|id| !remaining.contains(id)), "{remaining:?}");
