@@ -458,7 +458,8 @@ impl Links {
     }
 
     /// Records a success, which resets the count of redirects. The `latency` of the response adjusts the endpoint's
-    /// timeout: the timeout is halved, but stays at least twice the latency, and at least `try_timeout`.
+    /// timeout: the timeout is halved, but stays at least twice the latency, and at least `try_timeout`. The maximum
+    /// applies here too, because the timeout is also the time in which the client notices that a member has lost power.
     pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Nanos>) {
         self.redirects = 0;
         self.links.iter_mut().for_each(|link| {
@@ -466,9 +467,10 @@ impl Links {
                 .switch_condition
                 .take_if(|switch_condition| *switch_condition == SwitchCondition::UnlessCurrentSucceeds)
         });
+        let timeout_max = self.try_timeout.times(TIMEOUT_FACTOR_MAX);
         let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(latency) = latency {
-            *timeout = Nanos(timeout.0 / 2).max(latency.times(2)).max(self.try_timeout);
+            *timeout = Nanos(timeout.0 / 2).max(latency.times(2)).clamp(self.try_timeout, timeout_max);
         }
     }
 
