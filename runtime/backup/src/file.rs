@@ -27,28 +27,16 @@ use std::io::{BufRead, BufReader, Read};
 /// The size of a block, in bytes.
 const CHUNK_BYTES: usize = 1 << 18;
 
-/// Writes a backup of a state held in memory, rather than of a member's snapshot. The backup records `cluster` and
-/// `member` as its origin, and `time` as its date. Without `time`, the current time is used.
-pub fn write(
-    target: &Target,
-    (cluster, member): (ClusterId, NodeId),
-    time: Option<UnixTime>,
-    state: &mut Machine<Store>,
-    history: &ConfigurationHistory,
-) -> Result<Head, BackupError> {
-    let head = head_of_state((cluster, member), time, state);
-    write_with_head(target, head, state, history, &|notice| tracing::warn!("{notice}"))
-}
-
-/// The header that [`write()`] gives to a backup of `state`.
+/// The header for a backup of `state`, with `cluster` and `member` as its origin, and `time` as its date. Without
+/// `time`, the current time is used.
 pub fn head_of_state((cluster, member): (ClusterId, NodeId), time: Option<UnixTime>, state: &Machine<Store>) -> Head {
     // The date is capped at the current time, because the clocks of the old cluster may have been ahead.
     let time_ns = time.map_or(u64::MAX, |time| time.0.saturating_mul(1_000_000)).min(unix_ns());
     Head::new(cluster, member, time_ns, state.revision(), state.applied())
 }
 
-/// Like [`write()`], with a header from [`head_of_state`].
-pub fn write_with_head(
+/// Writes a backup of a state held in memory, rather than of a member's snapshot. `head` comes from [`head_of_state`].
+pub fn write(
     target: &Target,
     head: Head,
     state: &mut Machine<Store>,

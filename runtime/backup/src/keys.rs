@@ -47,8 +47,9 @@ impl age::Recipient for RecipientWithHead {
         file_key: &FileKey,
     ) -> Result<(Vec<Stanza>, std::collections::HashSet<String>), EncryptError> {
         let (mut stanzas, labels) = self.recipient.0.wrap_file_key(file_key)?;
-        // The line is a valid argument, because it consists of printable ASCII without spaces.
-        let args = vec![self.head.line().trim_end().to_owned()];
+        // The line is a valid argument, because it consists of printable ASCII without spaces. The addresses of the
+        // members stay encrypted.
+        let args = vec![self.head.clone().with_family([], &[]).line().trim_end().to_owned()];
         stanzas.push(Stanza { tag: HEAD_STANZA.to_owned(), args, body: Vec::new() });
         Ok((stanzas, labels))
     }

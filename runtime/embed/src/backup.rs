@@ -11,7 +11,7 @@ use iosdb_core::{
     ClusterId, Configuration, Revision,
     service::{
         Machine,
-        backup_file::{Encoder, HEAD_MAX},
+        backup_file::{Encoder, HEAD_MAX, Head},
     },
 };
 use iosdb_engine_client::driver::find_cluster;
@@ -114,7 +114,10 @@ fn occupant_of(path: &Path) -> io::Result<Occupant> {
     Ok(read.map_or(Occupant::NotABackup, |_| Occupant::of_first_line(&line)))
 }
 
-pub(crate) fn read<M: StateMachine>(path: &Path, configuration: &Configuration) -> Result<Machine<Typed<M>>, Error> {
+pub(crate) fn read<M: StateMachine>(
+    path: &Path,
+    configuration: &Configuration,
+) -> Result<(Head, Machine<Typed<M>>), Error> {
     let name = path.display();
     let input = open(path).map_err(|error| Error::Backup(format!("cannot read {name}: {error}")))?;
     let restored = backup::read(input, configuration, Typed::<M>::default());
@@ -124,6 +127,6 @@ pub(crate) fn read<M: StateMachine>(path: &Path, configuration: &Configuration) 
     }
     match state.service().failure() {
         Some(reason) => Err(Error::Invalid(format!("{name}: {reason}"))),
-        None => Ok(state),
+        None => Ok((head, state)),
     }
 }

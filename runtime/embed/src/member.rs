@@ -14,7 +14,7 @@ use iosdb_core::{
     journal::JournalError,
     lifecycle::{Contents, Intent, StartRejection, WhenEmpty},
     message::{ReportedRole, Status},
-    service::Machine,
+    service::{Machine, backup_file::Head},
 };
 use iosdb_engine_client::{Edit, NodeId, block_on, driver::query_status, monitor::monitor};
 use iosdb_net::{clock::Clock, tls::TlsMode};
@@ -445,7 +445,7 @@ impl<M: StateMachine + Send> ServerBinary for EmbeddedBinary<'_, M> {
         Typed::default().expecting(self.stored_digest.clone())
     }
 
-    fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Typed<M>>, Error> {
+    fn backup(&mut self, config: &ServerConfig) -> Result<(Head, Machine<Typed<M>>), Error> {
         let Start::Restore(path) = self.start else { return Err(self.rejected(StartRejection::Backup)) };
         backup::read::<M>(path, &config.configuration)
     }

@@ -58,22 +58,25 @@ pub enum Action {
 }
 
 /// A selection of actions. The number of states grows about twentyfold with each step if all actions are possible, so a
-/// search with fewer of them gets deeper. Each topic includes partitions, stops and starts.
+/// search with fewer of them gets deeper. Each topic includes partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Topic {
     Everything,
     Takeovers,
+    /// The actions that are needed for a takeover in an abandoned cluster, which has the longest counterexample.
+    Abandonments,
     Restores,
     Copies,
 }
 
 impl Topic {
-    pub const ALL: [Self; 4] = [Self::Everything, Self::Takeovers, Self::Restores, Self::Copies];
+    pub const ALL: [Self; 5] = [Self::Everything, Self::Takeovers, Self::Abandonments, Self::Restores, Self::Copies];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Everything => "everything",
             Self::Takeovers => "takeovers",
+            Self::Abandonments => "abandonments",
             Self::Restores => "restores",
             Self::Copies => "copies",
         }
@@ -82,9 +85,11 @@ impl Topic {
     pub(crate) fn includes(self, action: Action) -> bool {
         use Action::*;
         let topics: &[Self] = match action {
-            Partition(_) | Heal | Stop(_) | Start(_) => return true,
-            TakeOver(_) | Resume(_) | Abandon(..) => &[Self::Takeovers, Self::Restores],
-            Add { .. } | Remove { .. } => &[Self::Takeovers],
+            Partition(_) | Heal => return true,
+            Stop(_) | Start(_) => return self != Self::Abandonments,
+            TakeOver(_) | Resume(_) | Abandon(..) => &[Self::Takeovers, Self::Abandonments, Self::Restores],
+            Add { .. } => &[Self::Takeovers, Self::Abandonments],
+            Remove { .. } => &[Self::Takeovers],
             BackUp(_) | Restore { .. } => &[Self::Restores],
             Force(_) | ForceRenamed(_) | RemoveFlag(_) => &[Self::Copies],
             Wipe(_) | Move { .. } | Copy { .. } | SaveFiles | PutBack(_) => &[Self::Copies],

@@ -77,11 +77,11 @@ pub enum Origin {
     Takeover {
         parent: ClusterNumber,
         survivor: DiskId,
-        /// Whether it ran at the address that the parent had for the survivor.
-        is_in_place: bool,
     },
     /// A restore at an address of the backup's cluster.
-    Restore { parent: ClusterNumber },
+    Restore {
+        parent: ClusterNumber,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]

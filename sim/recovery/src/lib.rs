@@ -1,5 +1,5 @@
 //! An exhaustive search of the rules for starts, takeovers and restores. `docs/testing/recovery-search.md` has the
-//! guarantees, the figures and the known violations.
+//! guarantees, their limits and the figures.
 //!
 //! The search runs the product's own gate, startup, takeover and diagnosis code over an abstract log.
 //!
@@ -11,7 +11,7 @@
 //! | `ghost` | what has really happened |
 //! | `world::guarantees`, `way_out` | the invariants, which never read the metadata of the mechanism |
 //! | `search` | the breadth-first search and its symmetry reduction |
-//! | `tier` | the searches of CI and of the night, and the violations that they are known to find |
+//! | `tier` | the searches of CI and of the night, and the limits that they are expected to find |
 
 mod action;
 mod ghost;

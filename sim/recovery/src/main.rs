@@ -4,7 +4,7 @@ use iosdb_recovery_search::{Bounds, MACHINES_MAX, Tier, Topic, search};
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: iosdb-recovery-search ci|nightly
-       iosdb-recovery-search everything|takeovers|restores|copies MEMBERS SPARES DEPTH
+       iosdb-recovery-search everything|takeovers|abandonments|restores|copies MEMBERS SPARES DEPTH
 There must be at least one member, and at most five machines.";
 
 fn main() -> ExitCode {

@@ -102,6 +102,15 @@ impl Directory {
     }
 }
 
+/// The result of `ios backup`. Its writes are in the ghost state.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Backup {
+    pub cluster: ClusterNumber,
+    pub addresses: MachineSet,
+    /// Stands for the ancestors in the header.
+    pub ancestry: MetadataId,
+}
+
 /// All that a call into the rules may depend on, which makes it the key under which the result is cached.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Member {

@@ -1,4 +1,4 @@
-//! The searches that CI and the nightly tier run, and the violations that they are known to find.
+//! The searches that CI and the nightly tier run, and the limits that they are expected to find.
 
 use crate::{
     action::Topic,
@@ -29,51 +29,29 @@ const NIGHTLY_SEARCHES: &[Bounds] = &[
     Bounds { topic: Topic::Takeovers, members: 2, spares: 1, depth: 8 },
     Bounds { topic: Topic::Takeovers, members: 3, spares: 1, depth: 7 },
     Bounds { topic: Topic::Takeovers, members: 5, spares: 0, depth: 5 },
+    Bounds { topic: Topic::Abandonments, members: 3, spares: 1, depth: 9 },
     Bounds { topic: Topic::Restores, members: 3, spares: 0, depth: 6 },
     Bounds { topic: Topic::Copies, members: 3, spares: 1, depth: 5 },
 ];
 
-/// `docs/testing/recovery-search.md` explains each entry of both lists.
-const KNOWN_IN_CI: &[Violation] = &[
-    Violation::RestoredClusterServesToo,
-    Violation::RemovedSurvivorServesToo,
-    Violation::ClusterElsewhereServesToo,
-    Violation::BothResumedServe,
-    Violation::ReportIsIgnored,
+/// The cases in which no member has the evidence that a stronger guarantee would need. They are searched for like
+/// violations, so that the counterexamples in `docs/testing/recovery-search.md` stay true.
+const LIMITS: &[Violation] = &[
     Violation::CopiesBothServe,
-    Violation::TakeoverClaimsEveryWrite,
-    Violation::KnownLossIsNotAccepted,
+    Violation::TakeoverMissesUnseenSuccessor,
     Violation::OldCopyClaimsEveryWrite,
     Violation::OldCopyRepeatsRevisions,
-    Violation::RevisionsFallBelowKnownCluster,
     Violation::RevisionsFallBelowUnseenCluster,
-    Violation::StoppedByOverruledCluster,
-    Violation::StoppedByRemovedMember,
-    Violation::StoppedByRivalWithoutQuorum,
-    Violation::TakeoverBesideOwnLeader,
-    Violation::TakeoverBesideRestoredLeader,
-    Violation::TakeoverBesideOverruledLeader,
-    Violation::TakeoverBesideRelatedLeader,
-    Violation::LeftoverFlagActs,
     Violation::LeftoverFlagActsOnOtherDirectory,
-    Violation::NoWayOutOfSplit,
-    Violation::NoWayOutOfSplitWithoutContact,
-];
-
-const KNOWN_ONLY_AT_NIGHT: &[Violation] = &[
-    Violation::OverruledClusterServesToo,
-    Violation::RevisionsFallBelowOverruledCluster,
-    Violation::StoppedByDescendantOfOverruled,
-    Violation::NoWayOutOfOutage,
 ];
 
 impl Tier {
     /// Runs the searches, and passes each outcome to `report`. Returns a sentence for each kind of violation that was
-    /// found but is not listed, or is listed but was not found.
+    /// found but is no limit, and for each limit that was not found.
     pub fn run(self, mut report: impl FnMut(&Outcome)) -> Vec<String> {
-        let (searches, further) = match self {
-            Self::Ci => (CI_SEARCHES, &[][..]),
-            Self::Nightly => (NIGHTLY_SEARCHES, KNOWN_ONLY_AT_NIGHT),
+        let searches = match self {
+            Self::Ci => CI_SEARCHES,
+            Self::Nightly => NIGHTLY_SEARCHES,
         };
         let mut found = BTreeSet::new();
         for bounds in searches {
@@ -81,13 +59,13 @@ impl Tier {
             found.extend(outcome.counterexamples.keys());
             report(&outcome);
         }
-        surprises(&found, &KNOWN_IN_CI.iter().chain(further).copied().collect())
+        surprises(&found, &LIMITS.iter().copied().collect())
     }
 }
 
-fn surprises(found: &BTreeSet<Violation>, known: &BTreeSet<Violation>) -> Vec<String> {
-    let new = found.difference(known).map(|kind| format!("{kind:?} is a new violation: see its counterexample"));
-    let gone = known.difference(found).map(|kind| format!("{kind:?} no longer occurs: remove it from the known ones"));
+fn surprises(found: &BTreeSet<Violation>, limits: &BTreeSet<Violation>) -> Vec<String> {
+    let new = found.difference(limits).map(|kind| format!("{kind:?} is a new violation: see its counterexample"));
+    let gone = limits.difference(found).map(|kind| format!("{kind:?} no longer occurs: remove it from the limits"));
     new.chain(gone).collect()
 }
 
@@ -96,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_search_finds_exactly_the_known_violations() {
+    fn the_search_finds_only_the_limits() {
         let surprises = Tier::Ci.run(|outcome| println!("{outcome}"));
         assert!(surprises.is_empty(), "{}", surprises.join("\n"));
     }
@@ -107,17 +85,16 @@ mod tests {
         let known = [Violation::NeverSettles, Violation::NoWayOutOfSplit].into();
         let expected = [
             "TwoWriters is a new violation: see its counterexample",
-            "NoWayOutOfSplit no longer occurs: remove it from the known ones",
+            "NoWayOutOfSplit no longer occurs: remove it from the limits",
         ];
         assert_eq!(surprises(&found, &known), expected);
     }
 
     #[test]
-    fn the_documentation_lists_exactly_the_known_violations() {
+    fn the_documentation_lists_exactly_the_limits() {
         let page = include_str!("../../../docs/testing/recovery-search.md");
         for kind in Violation::ALL {
-            let is_known = KNOWN_IN_CI.contains(kind) || KNOWN_ONLY_AT_NIGHT.contains(kind);
-            assert_eq!(page.contains(&format!("`{kind:?}`")), is_known, "{kind:?}");
+            assert_eq!(page.contains(&format!("`{kind:?}`")), LIMITS.contains(kind), "{kind:?}");
         }
     }
 }

@@ -54,7 +54,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     // data directory briefly closes its ports when the data appears.
     let address = config.member(id).expect("checked by `member_id`").client_listen_address();
     let is_running = accepts_connections(address);
-    let origin = iosdb_server::restore(&data, id, &config.configuration, state, policy)
+    let origin = iosdb_server::restore(&data, id, &config.configuration, &head, state, policy)
         .map_err(|error| restore_write_error(error, global, &data))?;
     report_owner(&data);
     let config_file = global.config.as_deref();

@@ -24,7 +24,7 @@ use iosdb_server::{
     Directory, DirectoryState, ExitReason, ServerConfig, ServerError,
     lifecycle::{self, JoinTarget, ServerBinary},
 };
-use iosdb_store::Store;
+use iosdb_store::{Store, files::backup::Head};
 use iosdb_store_server::{
     Protocols,
     etcd::{self, Flags, InitialCluster, Peer, Ports},
@@ -224,7 +224,7 @@ impl ServerBinary for EtcdBinary<'_> {
         })
     }
 
-    fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Store>, CommandError> {
+    fn backup(&mut self, config: &ServerConfig) -> Result<(Head, Machine<Store>), CommandError> {
         let source = BootstrapSource::find(self.0)?;
         let (id, cluster) = source.members(self.0)?;
         let check = RestoreCheck {
@@ -242,8 +242,7 @@ impl ServerBinary for EtcdBinary<'_> {
 
     fn rejected(&self, rejection: StartRejection) -> CommandError {
         let choices = if rejection == StartRejection::Moved {
-            "Nothing was changed. Do not let a supervisor repeat this command, because it could take over as soon as \
-             the other members are down. Choose one:\n\
+            "Its data is unchanged, and a repetition of this command does not take over either. Choose one:\n\
              - To make a separate cluster from a copy, for example for a test, give it another --name and another \
              --initial-advertise-peer-urls.\n\
              - If this member has really moved, run `etcdctl member update`, and start it without \

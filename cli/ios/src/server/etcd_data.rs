@@ -15,7 +15,7 @@ use iosdb_backup::{
 use iosdb_config::shell_commands::quoted;
 use iosdb_core::{Configuration, ConfigurationHistory, NodeId, backup::RestoredLeases, service::Machine};
 use iosdb_server::{Directory, DirectoryError, DirectoryState, GuardedPath, MemberDirectory};
-use iosdb_store::Store;
+use iosdb_store::{Store, files::backup::Head};
 use iosdb_store_server::etcd::{Flags, InitialCluster};
 use rustix::fs::OFlags;
 use std::{
@@ -55,9 +55,11 @@ pub fn stage_backup(
         let message = format!("nothing was restored: another process has changed {} meanwhile", data.display());
         return Err(CommandError::new(Exit::NotDone, message));
     }
-    let origin = (backup.head.cluster, backup.head.member);
+    let Head { cluster, member: source, peers, ancestors, .. } = backup.head;
+    let head = file::head_of_state((cluster, source), None, &backup.state).with_family(peers, &ancestors);
     let history = ConfigurationHistory::new(configuration);
-    file::write(&Target::ServiceFile(Directory::backup_path(data)), origin, None, &mut backup.state, &history)?;
+    let target = Target::ServiceFile(Directory::backup_path(data));
+    file::write(&target, head, &mut backup.state, &history, &|notice| tracing::warn!("{notice}"))?;
     member.set_etcd_aside().map_err(directory_error)
 }
 
@@ -122,12 +124,12 @@ impl BootstrapSource {
         Ok((id, cluster))
     }
 
-    /// Reads the state, unless it fails `check`.
+    /// Reads the header and the state, unless the state fails `check`.
     pub fn read(
         &self,
         configuration: &Configuration,
         check: &RestoreCheck<'_>,
-    ) -> Result<Machine<Store>, CommandError> {
+    ) -> Result<(Head, Machine<Store>), CommandError> {
         let file = &self.file;
         let mut archive =
             Archive::open(file, None, Decryption::default(), Arc::new(|event| tracing::warn!("{event}")))?;
@@ -142,7 +144,7 @@ impl BootstrapSource {
         let revision = head.revision.0;
         tracing::info!(%file, keys, revision,
             "restoring: the new cluster starts when all its members have been started");
-        Ok(state)
+        Ok((head, state))
     }
 }
 

@@ -30,7 +30,7 @@ use iosdb_server::{
     Directory, DirectoryError, ExitReason, Owner, Server, ServerConfig, ServerError, Stopper,
     lifecycle::{self, JoinTarget, ServerBinary},
 };
-use iosdb_store::Store;
+use iosdb_store::{Store, files::backup::Head};
 use iosdb_store_server::Protocols;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -280,7 +280,7 @@ impl ServerBinary for ServeBinary<'_> {
         Ok(())
     }
 
-    fn backup(&mut self, _: &ServerConfig) -> Result<Machine<Store>, CommandError> {
+    fn backup(&mut self, _: &ServerConfig) -> Result<(Head, Machine<Store>), CommandError> {
         Err(self.rejected(StartRejection::Backup))
     }
 

@@ -13,7 +13,7 @@ use crate::{
 use iosdb_core::{
     Addresses, Change, ChangeProgress, ConfiguredRole, Edit, EditError, Membership, Nanos, NodeId, NodeSet, Placement,
     Reservation, Time,
-    message::{Admin, ClientRequest, ClientResponse, Rejection, check_address, is_wildcard},
+    message::{Admin, ClientRequest, ClientResponse, Rejection, Report, check_address, is_wildcard},
 };
 use std::collections::BTreeMap;
 
@@ -66,11 +66,7 @@ pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResp
 /// The role and the zone of the member that was last removed from this peer address, or the defaults. etcd's tools
 /// replace a member by removing it and adding it again, and their requests cannot name a role or a zone.
 async fn placement_of_removed_member(call: &Call, addresses: &Addresses) -> Result<Placement, Error> {
-    let removed_members = match call.query_node(|tag| ClientRequest::new(tag, Admin::Report)).await? {
-        ClientResponse::Report { report, .. } => report.removed_members,
-        ClientResponse::Rejected { rejection, .. } => return Err(rejection.into()),
-        _ => return Err(error::UNEXPECTED_REPLY),
-    };
+    let removed_members = local_report(call).await?.removed_members;
     Ok(match removed_members.into_iter().rfind(|(removed, _)| removed.shares_peer_with(addresses)) {
         Some((removed, role)) => Placement { role, zone: removed.zone },
         None => Placement { role: ConfiguredRole::Voter, zone: String::new() },
@@ -141,6 +137,14 @@ pub async fn update(call: &Call, request: MemberUpdateRequest) -> Result<MemberU
 async fn current_membership(call: &Call) -> Result<Membership, Error> {
     call.current_revision().await?;
     local_membership(call).await
+}
+
+pub(super) async fn local_report(call: &Call) -> Result<Box<Report>, Error> {
+    match call.query_node(|tag| ClientRequest::new(tag, Admin::Report)).await? {
+        ClientResponse::Report { report, .. } => Ok(report),
+        ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
+        _ => Err(error::UNEXPECTED_REPLY),
+    }
 }
 
 /// The cluster's membership as this member knows it.

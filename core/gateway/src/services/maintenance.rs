@@ -1,7 +1,7 @@
 //! The service `Maintenance`. Ios has nothing to defragment, so `Defragment` does nothing. `Snapshot` sends a
 //! [database of etcd](crate::database), and `Alarm` is in [`super::alarms`].
 
-use super::{OperationResult, alarms, encode_request, only_result};
+use super::{OperationResult, alarms, cluster::local_report, encode_request, only_result};
 use crate::{
     calls::Call,
     database::{Layout, Writer},
@@ -156,7 +156,7 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let (cluster, member, unix_ns) =
         call.with_member_status(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.meta.index);
-    let head = Head { is_stale: current.is_none(), ..head };
+    let head = Head { is_stale: current.is_none(), ..head }.with_family_of(&*local_report(call).await?);
     // The memory of all clients shrinks when the store is full, and half of a reply's limit still fits then.
     let sort_bytes_max = (call.limits().reply_bytes_max / 2).max(SORT_BYTES_MIN);
     let writer = || Writer::new(head.clone(), call.version(), sort_bytes_max);

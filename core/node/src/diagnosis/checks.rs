@@ -12,7 +12,7 @@ use super::{
     quarantine,
 };
 use crate::{
-    message::{Report, Status},
+    message::{Report, ReportedRole, Status},
     time::Nanos,
 };
 use Check::{CrossMember, Local, Simple};
@@ -35,6 +35,7 @@ const ROOT_CAUSE_CHECKS: &[Check] = &[
     Local(&conditions::QUARANTINED, quarantine::quarantined),
     CrossMember(conditions::LOG_FORKED.name, quarantine::forked),
     CrossMember("other-cluster", cluster_mismatch),
+    CrossMember("other-member", second_leader),
     CrossMember(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmful_loopback),
     CrossMember(addresses::ADDRESSES_DIFFER, addresses::harmful_mismatch),
     CrossMember(conditions::ADDRESS_CHANGED.name, addresses::address_changed),
@@ -144,7 +145,12 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     // The examined member may be listening at an address that the other cluster has assigned to one of its own members.
     // If so, the other cluster may know the command that starts that member.
     let Some((expected_id, _)) = report.client_addresses.iter().find(|(_, address)| *address == member.endpoint) else {
-        return status.cluster.map(|_| (description, Step::SeparateClusters.into()));
+        // Two clusters of one family that know no address of each other cannot settle which one serves.
+        let remedy = match subject.report.is_relative_of(report) {
+            true => Step::SeparateClusters.or_else(LastResort::StopAndRejoin),
+            false => Step::SeparateClusters.into(),
+        };
+        return status.cluster.map(|_| (description, remedy));
     };
     // If the member already runs with the expected command, a restart would only start it on the same data again.
     let expected_options = report.member_startup_options.get(expected_id);
@@ -157,6 +163,20 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         _ => Step::RestoreIdentity { other }.or_else(LastResort::StopAndRejoin),
     };
     Some((description, remedy))
+}
+
+/// A copy that is a quorum by itself has no peer that could reject it.
+fn second_leader(subject: &Subject<'_>) -> Option<Diagnosis> {
+    let knows = |own: &Status, other: &Status| own.node != other.node && own.members.contains(&other.node);
+    let twin = subject.other_reports().find(|other| {
+        [subject.status, &other.status].iter().all(|status| status.role == ReportedRole::Leader)
+            && other.addresses.peer != subject.report.addresses.peer
+            && !knows(subject.status, &other.status)
+            && !knows(&other.status, subject.status)
+    })?;
+    let address = twin.addresses.peer.as_ref()?;
+    let description = format!("the process at {address} leads this cluster too, so one of the two runs on a copy");
+    Some((description, Step::StopOneLeader.into()))
 }
 
 fn id_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {

@@ -250,8 +250,8 @@ fn refused(report: &Report) -> Option<String> {
 fn foreign_member(report: &Report) -> Option<String> {
     let describe = |(relation, other): &(Relation, Handshake)| {
         let cluster = match relation {
-            Relation::Ancestor => "the old cluster, which this cluster has replaced by a takeover".to_owned(),
-            Relation::Rival => "a second cluster that was created by a takeover".to_owned(),
+            Relation::Ancestor => "the old cluster, which this cluster has replaced".to_owned(),
+            Relation::Rival => "a second cluster with the same origin".to_owned(),
             Relation::OtherToken => {
                 format!("a cluster with the token {:?}", other.ancestry.token.as_deref().unwrap_or_default())
             }

@@ -6,7 +6,7 @@ use super::{
     consensus::is_bootstrap_disputed,
     observations::{Subject, takes_part},
 };
-use crate::message::{LinkRejection, Quarantine, Relation, Report};
+use crate::message::{DefeatReason, LinkRejection, Quarantine, Relation, Report};
 
 pub(super) fn quarantined(subject: &Subject<'_>) -> Remedy {
     let rejoin = subject.observations.replacement(LastResort::StopAndRejoin);
@@ -15,15 +15,10 @@ pub(super) fn quarantined(subject: &Subject<'_>) -> Remedy {
         Quarantine::OldCopy => Step::UseOriginalDirectory.or_else(rejoin),
         Quarantine::Forked => Step::KeepDirectory.or_else(rejoin),
         Quarantine::ClusterConflict(_) => join_or_resume(Step::FindOriginalDisk),
-        // Only a cluster that was created by a takeover has ancestors. So the other cluster is the original one, and an
-        // operator has already decided for it.
-        Quarantine::TakenOver(other) if other.ancestry.ancestors.is_empty() => {
-            Step::RedirectClients.or_else(LastResort::JoinOtherCluster)
-        }
-        Quarantine::TakenOver(other) if other.ancestry.descends_from(subject.status.cluster) => {
-            join_or_resume(Step::RedirectClients)
-        }
-        Quarantine::TakenOver(_) => join_or_resume(Step::ChooseCluster),
+        Quarantine::TakenOver(_) => join_or_resume(match subject.report.defeat_reason() {
+            Some(DefeatReason::Tie | DefeatReason::KeepsServing | DefeatReason::ServedAtRestore) => Step::ChooseCluster,
+            _ => Step::RedirectClients,
+        }),
     }
 }
 

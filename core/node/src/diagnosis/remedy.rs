@@ -151,6 +151,8 @@ pub enum Step {
     },
     /// The endpoints belong to several clusters.
     SeparateClusters,
+    /// The member and a copy of a member both lead. Stop the one that should not be running.
+    StopOneLeader,
     /// Another member than the expected one responds at the address.
     CheckMemberIds,
     /// Write these addresses into the member's configuration, and restart it.
@@ -172,9 +174,9 @@ pub enum Step {
     KeepDirectory,
     /// The member has begun a new cluster in place of an older one. Check whether its disk is mounted.
     FindOriginalDisk,
-    /// The member's cluster has been replaced by a takeover, or has been abandoned.
+    /// An operator has decided for another cluster of the member's family.
     RedirectClients,
-    /// Two takeovers have split the cluster. Choose the one to keep.
+    /// No decision says which of two clusters of a family serves. Choose the one to keep.
     ChooseCluster,
     /// Stop the members whose logs have forked from that of the leader.
     StopForkedMembers,

@@ -1,14 +1,15 @@
 //! What a member stores beside its journal.
 
+use super::decisions::{Claim, Descent};
 use crate::{
     configuration::{Configuration, address::Addresses, role::ConfiguredRole},
     ids::{ClusterId, NodeId, Revision, View},
     journal::Identity,
     message::{
-        Abandonment, AbandonmentStage, Ancestry, Handshake, HandshakeDetails, MemberState, PeerAddress, Quarantine,
-        tagged,
+        Abandonment, Ancestry, Decisions, Defeat, EvidenceOfUse, Handshake, HandshakeDetails, MemberState, Overruling,
+        PeerAddress, Precedence, Quarantine, Stage, tagged,
     },
-    service::origin::{LONG_REVISION_MIN, first_restored_number},
+    service::origin::first_restored_number,
     time::{Nanos, unix_time::UnixTime},
 };
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
@@ -46,7 +47,7 @@ pub struct Metadata {
     pub was_forced: bool,
     /// Only reasons without a [mark](Quarantine::marker_incarnation).
     pub quarantine: Option<Quarantine>,
-    /// The cluster that an operator has decided against, by lifting a quarantine.
+    /// The older cluster that an operator has given up, by lifting a [conflict](Quarantine::ClusterConflict) with it.
     pub dismissed: Option<ClusterId>,
     /// The paths of the certificate, key and authority with which the member last dialed. A takeover needs them.
     /// All are empty for a generated certificate, and the last one is if there was no authority.
@@ -64,20 +65,21 @@ pub struct Metadata {
     /// The learners that have been connected to this member, until they get a vote or are removed.
     #[serde(skip)]
     pub learners: BTreeMap<NodeId, JoinedLearner>,
-    /// The peer addresses of the clusters that this one has taken over, oldest first. Unlike `former_members`, they
+    /// The peer addresses of the clusters that this one has replaced, oldest first. Unlike `former_members`, they
     /// are kept for ever, because another successor may appear there at any time.
     #[serde(skip)]
     pub former_peers: Vec<PeerAddress>,
     /// The last known value of [`HandshakeDetails::extended_successor`].
     #[serde(skip)]
     pub extended_successor: Option<ClusterId>,
-    /// In a quarantine after a takeover: a revision above those that the other cluster had issued when the quarantine
-    /// began.
     #[serde(skip)]
-    pub other_cluster_revision: Revision,
-    /// The takeovers that operators have abandoned in favor of this cluster, oldest first.
+    pub decisions: Decisions,
+    /// Set in a quarantine for another cluster of the family.
     #[serde(skip)]
-    pub abandonments: Vec<Abandonment>,
+    pub defeat: Option<Defeat>,
+    /// Until the bootstrap of a restored cluster: the ancestors that it will have. Before that, it stops nobody.
+    #[serde(skip)]
+    pub restored_from: Vec<ClusterId>,
     /// The addresses and the roles of the members that were removed most recently, oldest first.
     #[serde(skip)]
     pub removed_members: Vec<(Addresses, ConfiguredRole)>,
@@ -110,10 +112,14 @@ impl Metadata {
             tagged::encode(4, &self.learners),
             tagged::encode(5, &self.former_peers),
             tagged::encode(6, &self.extended_successor),
-            tagged::encode(7, &self.other_cluster_revision),
-            tagged::encode(8, &self.abandonments),
+            // 1.0.0-rc.4 reads the next two, which repeat parts of `defeat` and `decisions`.
+            tagged::encode(7, &self.defeat.map(|defeat| defeat.revision).unwrap_or_default()),
+            tagged::encode(8, &self.decisions.to_abandonments()),
             tagged::encode(9, &self.removed_members),
             tagged::encode(10, &self.addresses_before_move),
+            tagged::encode(11, &self.decisions),
+            tagged::encode(12, &self.defeat),
+            tagged::encode(13, &self.restored_from),
         ];
         let body = postcard::to_vec(&(self, tagged_fields.as_slice())).expect("plain values encode");
         [&crc32fast::hash(&body).to_le_bytes()[..], &body].concat()
@@ -128,6 +134,9 @@ impl Metadata {
         let (mut metadata, rest): (Self, _) = postcard::take_from_bytes(body).ok()?;
         let tagged_fields: Vec<(u32, &[u8])> =
             if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).ok()? };
+        let has_decisions = tagged_fields.iter().any(|(tag, _)| *tag == 11);
+        let mut winner_revision = Revision(0);
+        let mut abandonments: Vec<Abandonment> = Vec::new();
         for (tag, bytes) in tagged_fields {
             let is_valid = match tag {
                 1 => tagged::decode(bytes, &mut metadata.advertised_peer),
@@ -136,17 +145,42 @@ impl Metadata {
                 4 => tagged::decode(bytes, &mut metadata.learners),
                 5 => tagged::decode(bytes, &mut metadata.former_peers),
                 6 => tagged::decode(bytes, &mut metadata.extended_successor),
-                7 => tagged::decode(bytes, &mut metadata.other_cluster_revision),
-                8 => tagged::decode(bytes, &mut metadata.abandonments),
+                7 => tagged::decode(bytes, &mut winner_revision),
+                8 => tagged::decode(bytes, &mut abandonments),
                 9 => tagged::decode(bytes, &mut metadata.removed_members),
                 10 => tagged::decode(bytes, &mut metadata.addresses_before_move),
+                11 => tagged::decode(bytes, &mut metadata.decisions),
+                12 => tagged::decode(bytes, &mut metadata.defeat),
+                13 => tagged::decode(bytes, &mut metadata.restored_from),
                 _ => true,
             };
             if !is_valid {
                 return None;
             }
         }
+        if !has_decisions {
+            metadata.migrate_decisions(&abandonments, winner_revision);
+        }
         Some(metadata)
+    }
+
+    /// Converts the abandonments and the quarantine that 1.0.0-rc.3 or 1.0.0-rc.4 has stored.
+    fn migrate_decisions(&mut self, abandonments: &[Abandonment], winner_revision: Revision) {
+        self.decisions = Decisions::of_abandonments(abandonments);
+        if let Some(cluster) = self.dismissed {
+            self.decisions.overrule(Overruling { cluster, round: 1, stage: Stage::Resumed });
+        }
+        let Some(Quarantine::TakenOver(winner)) = &self.quarantine else { return };
+        // The winner's claim was not stored. With this bar, only a further overruling ends the quarantine.
+        let own = self.claim(self.cluster).against(Descent::of(winner), Stage::Resumed);
+        let bar = Precedence {
+            round: own.round.max(own.is_descendant.into()),
+            has_removed_survivor: true,
+            is_descendant: true,
+            evidence: EvidenceOfUse::HasHadSeveralVoters,
+        };
+        let revision = winner_revision.max(winner.revision).min(Decisions::FLOOR_MAX);
+        self.defeat = Some(Defeat { reason: None, bar, revision, contends_until: None });
     }
 
     /// The name and the addresses with which the member `own_id` has last belonged to its cluster.
@@ -154,8 +188,8 @@ impl Metadata {
         self.addresses_before_move.as_ref().or(self.addresses.get(&own_id))
     }
 
-    /// Whether this disk's cluster was created by a takeover or a clone. Its first configuration then comes from the
-    /// old disk, and not from the flags.
+    /// Whether this disk was created by a takeover or a clone, or its cluster has replaced another one. Its first
+    /// configuration then does not come from the flags.
     pub fn is_made_from_survivor(&self) -> bool {
         !self.ancestry.ancestors.is_empty() || self.cloned_from.is_some()
     }
@@ -172,8 +206,7 @@ impl Metadata {
             None if identity.promised > View::ZERO => MemberState::Voter,
             None => MemberState::Bootstrapping,
         };
-        let details =
-            HandshakeDetails { is_starting: true, extended_successor: self.extended_successor, ..Default::default() };
+        let details = HandshakeDetails { is_starting: true, ..*self.handshake_details() };
         Handshake {
             node: identity.node,
             addresses: self.addresses.get(&identity.node).cloned().unwrap_or_default(),
@@ -208,73 +241,69 @@ impl Metadata {
         }
     }
 
-    /// Lifts the quarantine. The cluster that has caused it cannot do so again.
-    pub fn resume(&mut self) {
-        let Some(quarantine) = self.quarantine.take() else { return };
-        let (Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) = &quarantine else { return };
-        self.dismissed = other.cluster;
-        if let (Quarantine::TakenOver(_), Some(cluster)) = (&quarantine, other.cluster) {
-            // Version 1.0.0-rc.3 has stored only the handshake.
-            let revision_floor = self.other_cluster_revision.max(other.revision).min(Abandonment::FLOOR_MAX);
-            self.record_abandonment(Abandonment {
-                cluster,
-                revision_floor,
-                stage: AbandonmentStage::ThisMemberResumed,
-            });
-        }
+    /// The member of the family to which this one has yielded, and the details.
+    pub fn winner(&self) -> Option<(&Handshake, Defeat)> {
+        let Some(Quarantine::TakenOver(winner)) = &self.quarantine else { return None };
+        Some((winner, self.defeat?))
     }
 
-    /// Abandons `cluster`, which need not have put this member in quarantine. It must have stopped serving by `now`.
+    pub(super) fn yield_to(&mut self, winner: Handshake, defeat: Defeat) {
+        self.quarantine = Some(Quarantine::TakenOver(Box::new(winner)));
+        self.defeat = Some(defeat);
+    }
+
+    pub(super) fn end_quarantine(&mut self) {
+        self.quarantine = None;
+        self.defeat = None;
+    }
+
+    /// Lifts the quarantine, and overrules the cluster that has caused it.
+    pub fn resume(&mut self) {
+        if let Some(Quarantine::ClusterConflict(other)) = &self.quarantine {
+            self.dismissed = other.cluster;
+        }
+        if let Some((&Handshake { cluster: Some(cluster), .. }, defeat)) = self.winner() {
+            let round = defeat.bar.round.saturating_add(1);
+            self.decisions.overrule(Overruling { cluster, round, stage: Stage::Resumed });
+            self.decisions.raise_floor(defeat.revision);
+        }
+        self.end_quarantine();
+    }
+
+    /// Overrules `cluster`, which need not have put this member in quarantine. It must have stopped serving by `now`.
     ///
     /// `highest_known` is a revision of that cluster, or 0 if the caller knows none. It shows from which
     /// [clock](crate::backup::RevisionClock) that cluster has taken its revisions.
     pub fn abandon(&mut self, cluster: ClusterId, highest_known: Revision, now: UnixTime) {
-        let highest_known = highest_known.min(Abandonment::FLOOR_MAX);
-        let revision_floor =
-            Revision(first_restored_number(highest_known.0, now.as_nanos())).min(Abandonment::FLOOR_MAX);
-        if let Some(Quarantine::TakenOver(other)) = &self.quarantine
-            && other.cluster == Some(cluster)
-        {
-            self.other_cluster_revision = self.other_cluster_revision.max(revision_floor);
+        self.decisions.raise_floor(revision_above(highest_known, now));
+        if self.winner().is_some_and(|(winner, _)| winner.cluster == Some(cluster)) {
             return self.resume();
         }
-        self.dismissed = Some(cluster);
-        // The operator may repeat the decision, because the cluster has turned out to be above the floor.
-        self.abandonments.retain(|known| known.cluster != cluster || known.revision_floor > highest_known);
-        self.record_abandonment(Abandonment { cluster, revision_floor, stage: AbandonmentStage::ThisMemberResumed });
+        // The other cluster may have been resumed against an accepted overruling, so a repetition begins a new round.
+        let earlier = self.decisions.overrulings.iter().filter(|known| known.cluster == cluster);
+        let round = earlier.map(|known| known.round.saturating_add((known.stage == Stage::Accepted).into())).max();
+        self.decisions.overrule(Overruling { cluster, round: round.unwrap_or(1), stage: Stage::Resumed });
     }
 
-    /// Adds an abandonment, or advances its stage. A known one keeps its floor, so that a member which is resumed
-    /// later does not make the cluster raise its revision again. However, a floor from the short clock gives way to one
-    /// from the long clock, which shows that the abandoned cluster had long revisions.
-    pub(super) fn record_abandonment(&mut self, abandonment: Abandonment) {
-        let is_long = |abandonment: &Abandonment| abandonment.revision_floor.0 >= LONG_REVISION_MIN;
-        match self.abandonments.iter_mut().find(|known| known.cluster == abandonment.cluster) {
-            Some(known) => {
-                if is_long(&abandonment) && !is_long(known) {
-                    known.revision_floor = abandonment.revision_floor;
-                }
-                known.stage = known.stage.max(abandonment.stage);
-            }
-            None => push_bounded(&mut self.abandonments, abandonment, HandshakeDetails::ABANDONMENTS_MAX),
-        }
-    }
-
-    /// The revision that the cluster must have before it accepts a write. `None` if no takeover was abandoned.
+    /// The revision that the cluster must have before it accepts a write. `None` if there is no such limit.
     pub fn revision_floor(&self) -> Option<Revision> {
-        self.abandonments.iter().map(|abandonment| abandonment.revision_floor).max()
+        Some(self.decisions.revision_floor).filter(|floor| *floor > Revision(0))
     }
 
-    /// Whether an operator has decided against `cluster`, so that it can no longer put this member in quarantine.
-    pub(super) fn is_dismissed(&self, cluster: ClusterId) -> bool {
-        let is_binding =
-            |known: &Abandonment| known.cluster == cluster && known.stage >= AbandonmentStage::ThisMemberResumed;
-        self.dismissed == Some(cluster) || self.abandonments.iter().any(is_binding)
+    /// The claim of this disk's cluster, whose id is `cluster`.
+    pub(super) fn claim(&self, cluster: Option<ClusterId>) -> Claim<'_> {
+        let descent = Descent { cluster, ancestry: &self.ancestry };
+        Claim { descent, decisions: &self.decisions, extended_successor: self.extended_successor }
     }
 
-    /// The abandonments that a quorum has accepted.
-    pub(super) fn accepted_abandonments(&self) -> impl Iterator<Item = &Abandonment> {
-        self.abandonments.iter().filter(|known| known.stage == AbandonmentStage::RevisionRaised)
+    /// The details that a member tells any caller.
+    pub(super) fn handshake_details(&self) -> Box<HandshakeDetails> {
+        Box::new(HandshakeDetails {
+            extended_successor: self.extended_successor,
+            abandonments: self.decisions.to_abandonments(),
+            decisions: Some(self.decisions.clone()),
+            ..HandshakeDetails::default()
+        })
     }
 
     pub(super) fn record_former_peer(&mut self, peer: PeerAddress) {
@@ -330,6 +359,12 @@ impl Metadata {
     }
 }
 
+/// A revision above all that a cluster has issued by `now`, if `known` is one of them. The cluster may have issued
+/// higher ones, but none that is ahead of the clock.
+pub(super) fn revision_above(known: Revision, now: UnixTime) -> Revision {
+    Revision(first_restored_number(known.min(Decisions::FLOOR_MAX).0, now.as_nanos())).min(Decisions::FLOOR_MAX)
+}
+
 /// Appends `item`, and drops the oldest items if there are more than `length_max`.
 pub(super) fn push_bounded<T>(list: &mut Vec<T>, item: T, length_max: usize) {
     list.push(item);
@@ -343,7 +378,8 @@ mod tests {
 
     fn metadata_with_all_added_fields() -> Metadata {
         let peer = PeerAddress { address: "a:1".into(), is_https: Some(true) };
-        let stage = AbandonmentStage::RevisionRaised;
+        let overrulings = vec![Overruling { cluster: ClusterId(5), round: 2, stage: Stage::Accepted }];
+        let bar = Precedence::default();
         Metadata {
             was_forced: true,
             advertised_peer: Some("b:1".into()),
@@ -352,8 +388,9 @@ mod tests {
             learners: [(NodeId(3), JoinedLearner { peer: peer.clone(), is_reserved: true })].into(),
             former_peers: vec![peer],
             extended_successor: Some(ClusterId(7)),
-            other_cluster_revision: Revision(4),
-            abandonments: vec![Abandonment { cluster: ClusterId(5), revision_floor: Revision(6), stage }],
+            decisions: Decisions { overrulings, removed_disks: Vec::new(), revision_floor: Revision(6) },
+            defeat: Some(Defeat { reason: None, bar, revision: Revision(4), contends_until: Some(UnixTime(8)) }),
+            restored_from: vec![ClusterId(9)],
             removed_members: vec![(Addresses::default(), ConfiguredRole::Reader)],
             addresses_before_move: Some(Addresses::default()),
             ..Metadata::default()
@@ -364,6 +401,25 @@ mod tests {
     fn added_fields_are_stored() {
         let metadata = metadata_with_all_added_fields();
         assert_eq!(Metadata::decode(&metadata.encode()), Some(metadata));
+    }
+
+    #[test]
+    fn the_abandonments_and_the_quarantine_of_the_previous_release_are_converted() {
+        let ancestry = Ancestry { token: None, ancestors: vec![(ClusterId(1), crate::DataDirectoryId(2))] };
+        let winner = Handshake { cluster: Some(ClusterId(3)), ancestry, ..Handshake::default() };
+        let quarantine = Some(Quarantine::TakenOver(Box::new(winner)));
+        let frozen_part = Metadata { cluster: Some(ClusterId(1)), quarantine, ..Metadata::default() };
+        let abandonment = Abandonment { cluster: ClusterId(4), revision_floor: Revision(50), stage: Stage::Accepted };
+        let fields = [tagged::encode(7, &Revision(60)), tagged::encode(8, &vec![abandonment])];
+        let body = postcard::to_vec(&(&frozen_part, fields.as_slice())).unwrap();
+        let mut metadata = Metadata::decode(&[&crc32fast::hash(&body).to_le_bytes()[..], &body].concat()).unwrap();
+        assert_eq!(metadata.quarantine, frozen_part.quarantine);
+        assert_eq!(metadata.decisions.to_abandonments(), [abandonment]);
+
+        metadata.resume();
+        let resumed = Overruling { cluster: ClusterId(3), round: 1, stage: Stage::Resumed };
+        assert_eq!(metadata.decisions.overrulings[1], resumed);
+        assert_eq!(metadata.revision_floor(), Some(Revision(60)));
     }
 
     #[test]

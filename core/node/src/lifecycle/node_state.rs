@@ -2,7 +2,7 @@
 
 use crate::{
     configuration::{Configuration, address::Addresses, membership::Membership},
-    ids::NodeId,
+    ids::{NodeId, Revision},
     journal::Identity,
     message::{Quarantine, Report, Status},
     node::Node,
@@ -39,6 +39,9 @@ pub trait NodeState {
     fn is_linked(&self, peer: NodeId) -> bool;
 
     fn quarantine(&self) -> Option<&Quarantine>;
+
+    /// Whether the service has a request that raises its revision.
+    fn can_raise_revision(&self) -> bool;
 }
 
 impl<S: Service> NodeState for Node<S> {
@@ -92,5 +95,9 @@ impl<S: Service> NodeState for Node<S> {
 
     fn quarantine(&self) -> Option<&Quarantine> {
         Node::quarantine(self)
+    }
+
+    fn can_raise_revision(&self) -> bool {
+        self.service().requests_to_skip_to(Revision(1)).is_some()
     }
 }

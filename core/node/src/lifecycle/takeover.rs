@@ -3,24 +3,32 @@
 //! The driver locks the disk, and reads it as a [`Survivor`]. It exchanges handshakes with all peers for a while, and
 //! calls [`Survivor::check`]. Then it writes the successor, seals the old disk, and only then commits the new one.
 
-use super::{Metadata, Probe};
+use super::{Metadata, Probe, decisions::Descent};
 use crate::{
     configuration::{Configuration, ConfigurationSpec, address::Addresses, role::ConfiguredRole},
     ids::{ClusterId, DataDirectoryId, Index, NodeId, NodeSet, Revision, View},
     journal::Identity,
-    message::{Ancestry, Handshake, MemberState, PeerAddress, Quarantine},
+    message::{Ancestry, Handshake, MemberState, PeerAddress, Quarantine, Stage},
     quorum::{QuorumSpec, QuorumSystem},
     recover::{Recovery, RecoveryError, SurvivingDisk},
     service::{Machine, Service},
     time::unix_time::UnixTime,
 };
-use alloc::{collections::BTreeMap, vec, vec::Vec};
+use alloc::{
+    collections::BTreeMap,
+    string::{String, ToString},
+    vec,
+    vec::Vec,
+};
 
 #[derive(Clone, Debug)]
 pub struct Survivor<S> {
     pub handshake: Handshake,
-    /// `None` if the disk has every acknowledged write. Otherwise the members that may have others.
+    /// `None` if the disk has every write that its cluster has acknowledged, and the takeover gives up no other cluster.
+    /// Otherwise the members that may have further writes.
     pub missing: Option<NodeSet>,
+    /// Whether the takeover completes a resume that no quorum has accepted, and so gives up another cluster's writes.
+    pub gives_up_other_cluster: bool,
     /// Every write up to this index is on the disk.
     pub certain: Index,
     /// The time of day of the last write on the disk.
@@ -45,6 +53,8 @@ pub enum TakeoverRejection {
     Quarantined(Quarantine),
     #[error("{0} has a leader, so a quorum is running")]
     HasLeader(NodeId),
+    #[error("{0} belongs to a cluster with the same origin, which has a leader")]
+    RelativeHasLeader(String),
     #[error("{0} can vote and form a quorum")]
     HasQuorum(NodeSet),
     #[error(
@@ -177,9 +187,11 @@ impl<S: Service> Survivor<S> {
             last: disk.last,
             ..Handshake::default()
         };
+        let gives_up_other_cluster = metadata.decisions.has_pending_overruling();
         Ok(Self {
             handshake,
-            missing: disk.missing,
+            missing: disk.missing.or(gives_up_other_cluster.then_some(NodeSet::EMPTY)),
+            gives_up_other_cluster,
             certain: disk.certain,
             written: disk.written,
             is_corrupted,
@@ -193,12 +205,34 @@ impl<S: Service> Survivor<S> {
         })
     }
 
-    /// The members to query. That includes the learners, because one of them may have taken over already.
+    /// The addresses to query. A learner may have taken over already, and another cluster of the family may serve at a
+    /// former address.
     pub fn probes(&self) -> Vec<Probe> {
         let others = self.metadata.addresses.iter().filter(|(id, _)| **id != self.handshake.node);
         let members = others.flat_map(|(_, addresses)| PeerAddress::all_of(addresses));
         let learners = self.metadata.learners.values().map(|learner| learner.peer.clone());
-        members.chain(learners).map(Probe::frequent).collect()
+        let is_member =
+            |peer: &PeerAddress| self.members().values().any(|member| member.has_peer_address(&peer.address));
+        let former = self.metadata.former_peers.iter().filter(|peer| !is_member(peer)).cloned();
+        members.chain(learners).chain(former).map(Probe::frequent).collect()
+    }
+
+    fn is_relative(&self, other: &Handshake) -> bool {
+        Descent::of(&self.handshake).is_relative_of(Descent::of(other))
+    }
+
+    /// Whether an operator has resumed this member, or a quorum of its cluster, against the cluster of `other`.
+    fn has_overruled(&self, other: &Handshake) -> bool {
+        let claim = self.metadata.claim(self.handshake.cluster);
+        self.is_relative(other) && claim.against(Descent::of(other), Stage::Resumed).round > 0
+    }
+
+    /// Whether the same is true of the cluster to which `member` has yielded. A greeting does not name that cluster.
+    fn has_overruled_winner_of(&self, member: &Handshake) -> bool {
+        match member.details.as_ref().and_then(|details| details.defeat.as_ref()) {
+            Some((winner, _)) => self.has_overruled(winner),
+            None => self.metadata.decisions.overrulings.iter().any(|known| known.stage >= Stage::Resumed),
+        }
     }
 
     fn is_of_cluster(&self, other: &Handshake) -> bool {
@@ -228,20 +262,32 @@ impl<S: Service> Survivor<S> {
         if let Some(id) = self.quorums.members().without(me).iter().find(|id| !has_address(id)) {
             return Err(TakeoverRejection::NoAddress(id));
         }
+        // A member's state may change between two of its responses.
+        let latest_of = |id: NodeId| {
+            let latest = responses.iter().rfind(|other| other.node == id && self.is_of_cluster(other));
+            latest.expect("the member has responded")
+        };
+        let mut missing = self.missing;
         let mut across_fork = NodeSet::EMPTY;
         let mut on_this_branch = if self.may_vote { NodeSet::only(me) } else { NodeSet::EMPTY };
         for other in responses {
+            let has_replaced_cluster =
+                other.ancestry.descends_from(self.handshake.cluster) && !self.has_overruled(other);
             match other.state {
-                // A quorum has abandoned that successor, so it is never believed again. Resuming only this member is
-                // not enough, because one stale machine could then replace a successor that is in use.
-                _ if self.metadata.accepted_abandonments().any(|known| Some(known.cluster) == other.cluster) => {}
-                _ if other.ancestry.descends_from(self.handshake.cluster) => {
-                    return Err(TakeoverRejection::TakenOver(other.node));
+                // A successor that has yielded serves nobody. But it may have writes, which the operator must give up.
+                MemberState::TakenOver if has_replaced_cluster => missing = missing.or(Some(NodeSet::EMPTY)),
+                _ if has_replaced_cluster => return Err(TakeoverRejection::TakenOver(other.node)),
+                _ if self.is_relative(other) && other.leader.is_some() => {
+                    return Err(TakeoverRejection::RelativeHasLeader(other.to_string()));
                 }
+                _ if self.is_relative(other) => {}
                 _ if !self.is_of_cluster(other) => {}
+                MemberState::TakenOver if self.has_overruled_winner_of(other) => {}
                 MemberState::TakenOver => return Err(TakeoverRejection::TakenOver(other.node)),
                 MemberState::TakingOver => return Err(TakeoverRejection::Concurrent(other.node)),
-                _ if other.leader.is_some_and(|leader| leader != me) => {
+                // A member may not have noticed yet that this one has stopped. If it keeps following a leader with
+                // this id, that is the original of which this disk is a copy.
+                _ if other.leader.is_some_and(|leader| leader != me || latest_of(other.node).leader == Some(me)) => {
                     return Err(TakeoverRejection::HasLeader(other.node));
                 }
                 MemberState::Voter if self.shares_log_with(other) => _ = on_this_branch.insert(other.node),
@@ -252,17 +298,14 @@ impl<S: Service> Survivor<S> {
         if let Some(quorum) =
             [on_this_branch, across_fork].into_iter().find(|branch| self.quorums.has_both_quorums(*branch))
         {
-            // A member may have finished starting between two of its responses, so the last response counts.
-            let is_starting =
-                |id: &NodeId| responses.iter().rfind(|other| other.node == *id).is_some_and(Handshake::is_starting);
-            let starting: NodeSet = quorum.without(me).iter().filter(is_starting).collect();
+            let starting: NodeSet = quorum.without(me).iter().filter(|id| latest_of(*id).is_starting()).collect();
             return Err(if self.quorums.has_both_quorums(quorum.difference(starting)) {
                 TakeoverRejection::HasQuorum(quorum)
             } else {
                 TakeoverRejection::Starting { quorum, starting }
             });
         }
-        match self.missing {
+        match missing {
             Some(missing) if dead.is_none_or(|dead| !missing.difference(dead).is_empty()) => {
                 Err(TakeoverRejection::Loss(missing))
             }
@@ -294,7 +337,7 @@ impl<S: Service> Survivor<S> {
         let mut metadata = Metadata {
             ancestry,
             former_roles,
-            abandonments: old.accepted_abandonments().copied().collect(),
+            decisions: old.decisions.inherited(),
             peer_tls: old.peer_tls,
             former_peers: old.former_peers,
             extended_successor: old.extended_successor,

@@ -1,6 +1,6 @@
 //! The handshake that members exchange before a connection becomes a link. [`crate::lifecycle`] has the rules.
 
-use super::{ClusterQueryMessage, tagged::tagged};
+use super::{Abandonment, ClusterQueryMessage, Decisions, Defeat, tagged::tagged};
 use crate::{
     configuration::address::{Addresses, is_address},
     ids::{ClusterId, DataDirectoryId, Incarnation, Index, NodeId, NodeSet, Revision},
@@ -41,25 +41,39 @@ pub struct HandshakeDetails {
     /// Whether the sender is still reading its data directory. It then knows neither its leader nor its revision, and
     /// cannot have a link yet.
     pub is_starting: bool,
-    /// The newest cluster that was created by a takeover and has then added a voter, among the sender's cluster and
-    /// its ancestors.
+    /// The newest cluster that has replaced another one and has had several voters, among the sender's cluster and its
+    /// ancestors.
     pub extended_successor: Option<ClusterId>,
-    /// The peer addresses of the clusters that the sender's cluster has taken over. Sent only within a cluster.
+    /// The peer addresses of the clusters that the sender's cluster has replaced. Sent only within a cluster.
     pub former_peers: Vec<PeerAddress>,
+    /// The overrulings of `decisions`, for 1.0.0-rc.4.
     pub abandonments: Vec<Abandonment>,
+    /// `None` from 1.0.0-rc.4.
+    pub decisions: Option<Decisions>,
+    /// Whether the sender belongs to a running quorum, or did until it yielded to the receiver's cluster just now.
+    pub has_quorum: bool,
+    /// The cluster to which the sender has yielded. Sent only within a cluster.
+    pub defeat: Option<(Handshake, Defeat)>,
 }
 
-tagged!(HandshakeDetails { 1 is_starting, 2 extended_successor, 3 former_peers, 4 abandonments });
+tagged!(HandshakeDetails {
+    1 is_starting, 2 extended_successor, 3 former_peers, 4 abandonments, 11 decisions, 12 has_quorum, 13 defeat,
+});
 
 impl HandshakeDetails {
     pub(crate) const FORMER_PEERS_MAX: usize = 16;
-    pub(crate) const ABANDONMENTS_MAX: usize = 8;
 
     fn are_valid(&self) -> bool {
+        let is_valid_defeat =
+            |(winner, defeat): &(Handshake, Defeat)| winner.is_valid() && defeat.revision <= Decisions::FLOOR_MAX;
         self.former_peers.len() <= Self::FORMER_PEERS_MAX
             && self.former_peers.iter().all(|peer| is_address(&peer.address))
-            && self.abandonments.len() <= Self::ABANDONMENTS_MAX
-            && self.abandonments.iter().all(|abandonment| abandonment.revision_floor <= Abandonment::FLOOR_MAX)
+            && self.decisions().are_valid()
+            && self.defeat.as_ref().is_none_or(is_valid_defeat)
+    }
+
+    fn decisions(&self) -> Decisions {
+        self.decisions.clone().unwrap_or_else(|| Decisions::of_abandonments(&self.abandonments))
     }
 }
 
@@ -91,32 +105,6 @@ impl PeerAddress {
     }
 }
 
-/// An operator's decision, made with `ios recover resume`, to give up a cluster that was created by a takeover.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Abandonment {
-    /// The cluster that is given up.
-    pub cluster: ClusterId,
-    /// The remaining cluster accepts no write until its revision is at least this high.
-    pub revision_floor: Revision,
-    pub stage: AbandonmentStage,
-}
-
-impl Abandonment {
-    /// The highest valid floor. JSON parsers cannot represent larger integers exactly.
-    pub(crate) const FLOOR_MAX: Revision = Revision(1 << 53);
-}
-
-/// How far an [`Abandonment`] has progressed, as one member sees it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum AbandonmentStage {
-    /// The operator has resumed another member.
-    OtherMemberResumed,
-    /// The operator has resumed this member.
-    ThisMemberResumed,
-    /// A quorum of the remaining cluster has raised the revision through the log. The decision now binds all members.
-    RevisionRaised,
-}
-
 /// The lifecycle state of the sender of a [`Handshake`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum MemberState {
@@ -135,7 +123,8 @@ pub enum MemberState {
 pub struct Ancestry {
     /// etcd's `--initial-cluster-token`. An unknown token equals every token.
     pub token: Option<String>,
-    /// The clusters that were taken over, newest first, each with the data directory on which the takeover ran.
+    /// The clusters that this one has replaced, newest first, each with the data directory on which the takeover ran.
+    /// After a restore, that id is zero.
     pub ancestors: Vec<(ClusterId, DataDirectoryId)>,
 }
 
@@ -151,12 +140,12 @@ impl Ancestry {
         self.token.is_some() && other.token.is_some() && self.token != other.token
     }
 
-    /// Whether this cluster has taken over `cluster`, directly or in several steps.
+    /// Whether this cluster has replaced `cluster`, directly or in several steps.
     pub fn descends_from(&self, cluster: Option<ClusterId>) -> bool {
         self.ancestors.iter().any(|(ancestor, _)| Some(*ancestor) == cluster)
     }
 
-    /// Whether both clusters have taken over the same cluster.
+    /// Whether both clusters have replaced the same cluster.
     pub fn shares_ancestor_with(&self, other: &Self) -> bool {
         self.ancestors.iter().any(|(ancestor, _)| other.descends_from(Some(*ancestor)))
     }
@@ -183,6 +172,16 @@ impl Handshake {
 
     pub fn is_starting(&self) -> bool {
         self.details.as_ref().is_some_and(|details| details.is_starting)
+    }
+
+    /// The decisions in favor of the sender's cluster. A greeting has none.
+    pub(crate) fn decisions(&self) -> Decisions {
+        self.details.as_ref().map(|details| details.decisions()).unwrap_or_default()
+    }
+
+    /// Whether a quorum of the sender's cluster is running.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.leader.is_some() || self.details.as_ref().is_some_and(|details| details.has_quorum)
     }
 
     pub fn into_message(mut self) -> ClusterQueryMessage {
@@ -231,9 +230,8 @@ pub enum Quarantine {
     Forked,
     #[error("it began empty, but {0} belongs to an older cluster that already has a member at this address")]
     ClusterConflict(Box<Handshake>),
-    /// The other member's cluster has taken this cluster over, has taken over the same cluster as this one, or has
-    /// abandoned this one.
-    #[error("{0} has taken its cluster over, or belongs to a competing cluster that a takeover has created")]
+    /// The member has yielded to another cluster of its family. A [`Defeat`] has the details.
+    #[error("{0} has taken its cluster over, or belongs to a competing cluster with the same origin")]
     TakenOver(Box<Handshake>),
 }
 
@@ -257,9 +255,9 @@ impl Quarantine {
 /// How another cluster is related to this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Relation {
-    /// This cluster has taken over the other cluster.
+    /// This cluster has replaced the other cluster.
     Ancestor,
-    /// The other cluster has taken over this cluster, or both have taken over the same cluster.
+    /// The other cluster has replaced this cluster, or both have replaced the same cluster.
     Rival,
     OtherToken,
     Unrelated,

@@ -5,6 +5,7 @@
 //! [`Bytes`](bytes::Bytes). In an encoded header, the payload is replaced by its length.
 
 mod client;
+mod decisions;
 mod handshake;
 pub(crate) mod lineage;
 mod peer;
@@ -25,10 +26,10 @@ pub use client::{
     SessionOffer,
 };
 pub use cluster_query::{ClusterQueryMessage, Topic};
-pub use handshake::{
-    Abandonment, AbandonmentStage, Ancestry, Handshake, HandshakeDetails, MemberState, PeerAddress, Quarantine,
-    Relation,
+pub use decisions::{
+    Abandonment, Decisions, Defeat, DefeatReason, EvidenceOfUse, Overruling, Precedence, RemovedDisk, Stage,
 };
+pub use handshake::{Ancestry, Handshake, HandshakeDetails, MemberState, PeerAddress, Quarantine, Relation};
 pub use peer::{
     AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRejection, PeerMessage,
     PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, StateDigest, Unknown, VoteRequest,

@@ -1,6 +1,6 @@
 //! The status that a member reports to operators. `ios status`, `ios health` and `ios doctor` are based on it.
 
-use super::{Handshake, LinkRejection, Quarantine, Relation, tagged::tagged};
+use super::{DefeatReason, Handshake, LinkRejection, Quarantine, Relation, tagged::tagged};
 use crate::{
     configuration::role::ConfiguredRole,
     configuration::{Configuration, ConfigurationSpec, address::Addresses, layout::Layout, role::Placement},
@@ -139,6 +139,10 @@ pub struct Report {
     /// This member's own addresses, as it was started.
     pub addresses: Addresses,
     pub quarantine: Option<Quarantine>,
+    /// Why the member has yielded to another cluster of its family, if it has and knows that. Filled in by the driver.
+    pub defeat_reason: Option<DefeatReason>,
+    /// The clusters that this member's cluster has replaced, newest first. Filled in by the driver.
+    pub ancestors: Vec<ClusterId>,
     /// The members whose committed logs differed from this one when they last connected.
     pub forks: Vec<NodeId>,
     /// A member that currently rejects links from this one, and its reason.
@@ -174,10 +178,26 @@ tagged!(Report {
     8 member_startup_options, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreign_members, 21 addresses, 30 is_left_out,
     40 spec, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 service_versions, 46 is_catching_up,
-    47 removed_members, 48 may_shorten_members, 49 snapshot_received,
+    47 removed_members, 48 may_shorten_members, 49 snapshot_received, 60 defeat_reason, 61 ancestors,
 });
 
 impl Report {
+    /// Why the member has yielded to another cluster of its family. For 1.0.0-rc.4, the ancestry is the only clue.
+    pub fn defeat_reason(&self) -> Option<DefeatReason> {
+        let Some(Quarantine::TakenOver(winner)) = &self.quarantine else { return None };
+        self.defeat_reason.or(Some(match &winner.ancestry {
+            ancestry if ancestry.descends_from(self.status.cluster) => DefeatReason::Replaced,
+            ancestry if ancestry.ancestors.is_empty() => DefeatReason::Overruled,
+            _ => DefeatReason::Tie,
+        }))
+    }
+
+    /// Whether the member belongs to another cluster than `other`, but both have the same origin.
+    pub fn is_relative_of(&self, other: &Self) -> bool {
+        let lineage = |report: &Self| [report.status.cluster.as_slice(), &report.ancestors].concat();
+        self.status.cluster != other.status.cluster && lineage(self).iter().any(|id| lineage(other).contains(id))
+    }
+
     /// The configuration in force, with the zones of its members. `None` if the report has no valid configuration.
     pub fn layout(&self) -> Option<Layout> {
         let zones = self.zones.clone().into_iter().filter(|(_, zone)| crate::check_zone(zone).is_ok());

@@ -639,6 +639,8 @@ impl<S: Service> Node<S> {
             rejection: self.replica.member.rejection(self.now),
             foreign_members: Vec::new(),
             removed_members: Vec::new(),
+            defeat_reason: None,
+            ancestors: Vec::new(),
             may_shorten_members: self.origin().is_waiting() && self.identity().bootstrapped.is_none(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
             spec: Some(self.configuration().spec().clone()),

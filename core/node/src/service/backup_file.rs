@@ -9,9 +9,16 @@
 //! ```
 //! The checksum covers every byte, so a truncated or corrupt file is rejected. The first line of a backup that was
 //! taken without a quorum also has `"stale":true`. A reader ignores fields that it does not know.
+//!
+//! The lists `"peers"` and `"ancestors"` let a restore find out whether it replaces the backup's cluster. They are
+//! missing in the backups of earlier releases, and are cut short if the line would get too long.
 
 use super::{BackupFilter, BackupPartFilter, SnapshotError};
-use crate::{ClusterId, Index, NodeId, Revision, UnixTime};
+use crate::{
+    ClusterId, Index, NodeId, Revision, UnixTime,
+    lifecycle::BackupOrigin,
+    message::{Report, is_address},
+};
 use alloc::{
     borrow::ToOwned,
     format,
@@ -28,6 +35,9 @@ pub const FORMAT: &str = "ios-backup-7";
 pub const HEAD_STANZA: &str = "ios-backup";
 /// The maximum length of the first line in bytes, including its line break.
 pub const HEAD_MAX: usize = 1024;
+/// The bytes of the first line that are available for peer addresses, with their quotes and commas.
+const PEERS_BYTES_MAX: usize = 600;
+const ANCESTORS_MAX: usize = 4;
 /// The bytes before the checksum are padded to a multiple of this length.
 const ALIGNMENT_BYTES: u64 = 512;
 
@@ -46,12 +56,39 @@ pub struct Head {
     /// Whether no quorum has confirmed that the state is current. Writes after the time of day that is recorded in the
     /// state may then be missing, however late `time` is.
     pub is_stale: bool,
+    /// The peer addresses of the cluster's members.
+    pub peers: Vec<String>,
+    /// The clusters that the cluster has replaced, newest first.
+    pub ancestors: Vec<ClusterId>,
 }
 
 impl Head {
     /// `unix_ns` is the time of day in nanoseconds since 1970.
     pub fn new(cluster: ClusterId, member: NodeId, unix_ns: u64, revision: Revision, index: Index) -> Self {
-        Self { cluster, member, time: utc(unix_ns), revision, index, is_stale: false }
+        let time = utc(unix_ns);
+        Self { cluster, member, time, revision, index, is_stale: false, peers: Vec::new(), ancestors: Vec::new() }
+    }
+
+    /// Adds as many of the cluster's `peers` and `ancestors` as fit into the line.
+    #[must_use]
+    pub fn with_family(self, peers: impl IntoIterator<Item = String>, ancestors: &[ClusterId]) -> Self {
+        let mut bytes = 0;
+        let fits = |peer: &String| {
+            bytes += json!(peer).to_string().len() + 1;
+            bytes <= PEERS_BYTES_MAX
+        };
+        let peers = peers.into_iter().filter(|peer| is_address(peer)).take_while(fits).collect();
+        Self { peers, ancestors: ancestors.iter().copied().take(ANCESTORS_MAX).collect(), ..self }
+    }
+
+    /// [`Head::with_family`], for the cluster of the member that has sent `report`.
+    #[must_use]
+    pub fn with_family_of(self, report: &Report) -> Self {
+        self.with_family(report.host.peer_addresses.values().cloned(), &report.ancestors)
+    }
+
+    pub fn origin(&self) -> BackupOrigin {
+        BackupOrigin { clusters: [&[self.cluster], &self.ancestors[..]].concat(), peers: self.peers.clone() }
     }
 
     /// Whether this backup has every change of `other`, as far as the headers tell. The index is compared too, because
@@ -73,6 +110,12 @@ impl Head {
         if self.is_stale {
             head["stale"] = true.into();
         }
+        if !self.peers.is_empty() {
+            head["peers"] = json!(self.peers);
+        }
+        if !self.ancestors.is_empty() {
+            head["ancestors"] = self.ancestors.iter().map(ClusterId::to_string).collect();
+        }
         format!("{head}\n")
     }
 
@@ -84,14 +127,21 @@ impl Head {
         if text("format")? != FORMAT {
             return None;
         }
-        Some(Self {
-            cluster: ClusterId(u128::from_str_radix(text("cluster")?, 16).ok()?),
+        let list =
+            |name: &str| head.get(name).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
+        let cluster_id = |text: &str| u128::from_str_radix(text, 16).ok().map(ClusterId);
+        let ancestors = Vec::from_iter(list("ancestors").filter_map(cluster_id));
+        let parsed = Self {
+            cluster: cluster_id(text("cluster")?)?,
             member: NodeId(number("member")?.try_into().ok()?),
             time: text("time")?.to_owned(),
             revision: Revision(number("revision")?),
             index: Index(number("index")?),
             is_stale: head.get("stale") == Some(&Value::Bool(true)),
-        })
+            peers: Vec::new(),
+            ancestors: Vec::new(),
+        };
+        Some(parsed.with_family(list("peers").map(ToOwned::to_owned), &ancestors))
     }
 }
 
@@ -172,6 +222,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn first_line_fits_with_many_long_addresses() {
+        let head = Head::new(ClusterId(u128::MAX), NodeId(63), u64::MAX, Revision(u64::MAX), Index(u64::MAX));
+        let peers = (0..16).map(|id| format!("member-{id}.a-long-name.of-a-service.svc.cluster.local:2380"));
+        let head = Head { is_stale: true, ..head }.with_family(peers, &[ClusterId(u128::MAX); 8]);
+        assert!(head.line().len() <= HEAD_MAX && head.peers.len() >= 9, "{}", head.line());
+    }
+
+    #[test]
     fn first_line_round_trips_and_rejects_other_formats() {
         let head = Head {
             cluster: ClusterId(5),
@@ -180,6 +238,8 @@ mod tests {
             revision: Revision(42),
             index: Index(41),
             is_stale: true,
+            peers: vec!["a:1".into(), "b:2".into()],
+            ancestors: vec![ClusterId(4)],
         };
         assert_eq!(head.time, "2026-12-22T13:40:06Z");
         let line = head.line();

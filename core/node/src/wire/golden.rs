@@ -6,7 +6,10 @@
 use super::{samples::*, *};
 use crate::{
     ids::{ClusterId, NodeId, Revision},
-    message::{Abandonment, AbandonmentStage, Handshake, HandshakeDetails, PeerAddress, PeerMessage},
+    message::{
+        Abandonment, Decisions, Defeat, DefeatReason, EvidenceOfUse, Handshake, HandshakeDetails, Overruling,
+        PeerAddress, PeerMessage, Precedence, RemovedDisk, Stage,
+    },
 };
 use alloc::{format, string::String, vec::Vec};
 use core::fmt::Debug;
@@ -178,24 +181,47 @@ fn handshake_encoding_is_stable() {
     let expected = "
         ClusterQuery b50c010014000000000000004ce2c67516500322
           2607010000000000000001020000000000000200
-        ClusterQuery b50c01002b000000000000002f23486e71e41ed0
-          260a010000000000000001020000000000000000040101010202010303070103613a310101040401
-          030402
+        ClusterQuery b50c0100610000000000000064ad95c6d950f485
+          260a010000000000000001020000000000000000070101010202010303070103613a310101040401
+          0304020b140103010401030201020701050103623a310301040c01010d1b01010000000000000001
+          0200000000000000000103030100020600
     ";
     let handshake = Handshake { node: NodeId(1), cluster: Some(ClusterId(2)), ..Handshake::default() };
+    let evidence = EvidenceOfUse::HasHadSeveralVoters;
+    let bar = Precedence { round: 3, has_removed_survivor: true, is_descendant: false, evidence };
+    let defeat = Defeat { reason: Some(DefeatReason::Tie), bar, revision: Revision(6), contends_until: None };
     let details = HandshakeDetails {
         is_starting: true,
         extended_successor: Some(ClusterId(3)),
         former_peers: [PeerAddress { address: "a:1".into(), is_https: Some(true) }].into(),
-        abandonments: [Abandonment {
-            cluster: ClusterId(3),
+        abandonments: [Abandonment { cluster: ClusterId(3), revision_floor: Revision(4), stage: Stage::Accepted }]
+            .into(),
+        decisions: Some(Decisions {
+            overrulings: [Overruling { cluster: ClusterId(3), round: 2, stage: Stage::Resumed }].into(),
+            removed_disks: [RemovedDisk { disk: crate::DataDirectoryId(5), peer: Some("b:1".into()) }].into(),
             revision_floor: Revision(4),
-            stage: AbandonmentStage::RevisionRaised,
-        }]
-        .into(),
+        }),
+        has_quorum: true,
+        defeat: Some((handshake.clone(), defeat)),
     };
     let handshakes = [handshake.clone().into_greeting(), Handshake { details: Some(details.into()), ..handshake }];
     check(&handshakes.map(|handshake| PeerMessage::ClusterQuery(handshake.into_message().into())), expected);
+}
+
+#[test]
+fn the_handshake_of_the_previous_release_is_read() {
+    let body = "260a010000000000000001020000000000000000040101010202010303070103613a310101040401030402";
+    let byte_at = |position| u8::from_str_radix(&body[position..position + 2], 16).unwrap();
+    let bytes = Vec::from_iter((0..body.len()).step_by(2).map(byte_at));
+    let decoded = postcard::from_bytes::<PeerMessage<()>>(&bytes);
+    let Ok(PeerMessage::ClusterQuery(message)) = decoded else { panic!("{decoded:?}") };
+    let handshake = Handshake::from_message(&message).unwrap();
+    let overrulings = [Overruling { cluster: ClusterId(3), round: 1, stage: Stage::Accepted }].into();
+    assert_eq!(
+        handshake.decisions(),
+        Decisions { overrulings, removed_disks: Vec::new(), revision_floor: Revision(4) }
+    );
+    assert!(handshake.is_starting());
 }
 
 #[test]

@@ -4,8 +4,11 @@
 use iosdb_core::{
     Addresses, ClusterId, DataDirectoryId, Nanos, NodeId, RamCluster, Revision, UnixTime,
     backup::LONG_REVISION_MIN,
-    lifecycle::{Contact, Gate, JoinedLearner, Metadata},
-    message::{Abandonment, AbandonmentStage, Ancestry, Handshake, HandshakeDetails, MemberState, PeerAddress},
+    lifecycle::{Contact, Gate, JoinedLearner, Metadata, STANDOFF_TIME},
+    message::{
+        Abandonment, Ancestry, Decisions, DefeatReason, Handshake, HandshakeDetails, MemberState, Overruling,
+        PeerAddress, RemovedDisk, Stage,
+    },
 };
 use iosdb_store::Store;
 
@@ -72,8 +75,9 @@ fn details_of(handshake: &mut Handshake) -> &mut HandshakeDetails {
     handshake.details.get_or_insert_default()
 }
 
-fn abandonment_of(cluster: Option<ClusterId>, stage: AbandonmentStage) -> Abandonment {
-    Abandonment { cluster: cluster.unwrap(), revision_floor: Revision(1 << 40), stage }
+fn overruling_of(cluster: Option<ClusterId>, stage: Stage) -> Decisions {
+    let overrulings = vec![Overruling { cluster: cluster.unwrap(), round: 1, stage }];
+    Decisions { overrulings, removed_disks: Vec::new(), revision_floor: Revision(1 << 40) }
 }
 
 /// A cluster of three, and the response of its successor at the address of n1.
@@ -92,6 +96,7 @@ fn two_successors(size: u8) -> (RamCluster<Store>, IncomingHandshake) {
     incoming.metadata.ancestry.ancestors = vec![(ClusterId(1), DataDirectoryId(1))];
     incoming.metadata.former_peers = vec![peer_address("old:1")];
     incoming.other.ancestry.ancestors = vec![(ClusterId(1), DataDirectoryId(2))];
+    incoming.other.leader = Some(N1);
     incoming.dialed = Some("old:1");
     (cluster, incoming)
 }
@@ -101,7 +106,10 @@ fn assert_needs_all(cluster: &RamCluster<Store>, incoming: &IncomingHandshake, c
     assert!(causes_quarantine(cluster, incoming));
     let common: [Change; 3] = [
         ("another host's certificate", |incoming| incoming.is_certified = false),
-        ("an operator has resumed", |incoming| incoming.metadata.dismissed = incoming.other.cluster),
+        ("an operator has resumed", |incoming| {
+            incoming.metadata.dismissed = incoming.other.cluster;
+            incoming.metadata.decisions = overruling_of(incoming.other.cluster, Stage::Resumed);
+        }),
         ("unprintable", |incoming| incoming.other.addresses.name = Some("\x1b".into())),
     ];
     for (name, change) in changes.iter().chain(&common) {
@@ -155,14 +163,20 @@ fn a_takeover_is_believed_only_at_the_address_of_a_member() {
             ("a caller", |incoming| incoming.dialed = None),
             ("a rehearsal", |incoming| incoming.dialed = Some("elsewhere:1")),
             ("another ancestor", |incoming| incoming.other.ancestry.ancestors[0].0 = ClusterId(8)),
-            ("a restore or a clone", |incoming| incoming.other.ancestry.ancestors.clear()),
+            ("a drill or a clone", |incoming| incoming.other.ancestry.ancestors.clear()),
             ("abandoned by a quorum", |incoming| {
-                incoming.metadata.abandonments =
-                    vec![abandonment_of(incoming.other.cluster, AbandonmentStage::RevisionRaised)]
+                incoming.metadata.decisions = overruling_of(incoming.other.cluster, Stage::Accepted)
+            }),
+            ("a successor of an abandoned cluster", |incoming| {
+                incoming.other.ancestry.ancestors.insert(0, (ClusterId(8), DataDirectoryId(2)));
+                incoming.metadata.decisions = overruling_of(Some(ClusterId(8)), Stage::Accepted)
+            }),
+            ("a removed survivor", |incoming| {
+                incoming.metadata.decisions.removed_disks = vec![RemovedDisk { disk: DataDirectoryId(1), peer: None }]
             }),
         ],
     );
-    incoming.metadata.abandonments = vec![abandonment_of(incoming.other.cluster, AbandonmentStage::OtherMemberResumed)];
+    incoming.metadata.decisions = overruling_of(incoming.other.cluster, Stage::Heard);
     assert!(causes_quarantine(&cluster, &incoming), "resuming another member does not bind this one");
     incoming.dialed = Some("n2:1");
     assert!(causes_quarantine(&cluster, &incoming), "any member of the successor can tell");
@@ -180,6 +194,7 @@ fn a_successor_yields_to_another_unless_only_it_has_added_a_voter() {
         &[
             ("a caller", |incoming| incoming.dialed = None),
             ("a rehearsal", |incoming| incoming.dialed = Some("elsewhere:1")),
+            ("a leftover machine", |incoming| incoming.other.leader = None),
             ("this cluster has taken over a successor with an added voter", |incoming| {
                 incoming.metadata.extended_successor = Some(ClusterId(2))
             }),
@@ -207,8 +222,7 @@ fn a_successor_yields_to_another_unless_only_it_has_added_a_voter() {
 fn only_a_current_member_is_believed_about_an_abandonment() {
     let (cluster, mut incoming) = two_successors(2);
     incoming.other.cluster = cluster.node(N0).unwrap().status().cluster;
-    details_of(&mut incoming.other).abandonments =
-        vec![abandonment_of(Some(ClusterId(9)), AbandonmentStage::RevisionRaised)];
+    details_of(&mut incoming.other).decisions = Some(overruling_of(Some(ClusterId(9)), Stage::Accepted));
     for (dialed, announced, is_believed) in
         [(Some("old:1"), "n1:1", false), (None, "old:1", false), (Some("n1:1"), "n1:1", true), (None, "n1:1", true)]
     {
@@ -226,8 +240,12 @@ fn a_successor_yields_to_its_ancestor_once_a_quorum_has_abandoned_it() {
     let own_cluster = cluster.node(N0).unwrap().status().cluster;
     incoming.other.cluster = Some(ClusterId(1));
     incoming.other.ancestry.ancestors.clear();
-    for (stage, yields) in [(AbandonmentStage::ThisMemberResumed, false), (AbandonmentStage::RevisionRaised, true)] {
-        details_of(&mut incoming.other).abandonments = vec![abandonment_of(own_cluster, stage)];
+    for (stage, yields) in [(Stage::Resumed, false), (Stage::Accepted, true)] {
+        details_of(&mut incoming.other).decisions = Some(overruling_of(own_cluster, stage));
+        assert_eq!(causes_quarantine(&cluster, &incoming), yields, "{stage:?}");
+        // The previous release says the same in another field.
+        let abandonments = vec![Abandonment { cluster: own_cluster.unwrap(), revision_floor: Revision(1), stage }];
+        *details_of(&mut incoming.other) = HandshakeDetails { abandonments, ..HandshakeDetails::default() };
         assert_eq!(causes_quarantine(&cluster, &incoming), yields, "{stage:?}");
     }
 }
@@ -273,16 +291,53 @@ fn a_quarantined_member_resumes_once_its_cluster_has_abandoned_the_takeover() {
     receive(&mut gate, &cluster, &incoming);
     incoming.other.cluster = cluster.node(N0).unwrap().status().cluster;
     incoming.other.ancestry.ancestors.clear();
-    for (stage, is_certified, resumes) in [
-        (AbandonmentStage::ThisMemberResumed, true, false),
-        (AbandonmentStage::RevisionRaised, false, false),
-        (AbandonmentStage::RevisionRaised, true, true),
-    ] {
-        details_of(&mut incoming.other).abandonments = vec![abandonment_of(successor, stage)];
+    for (stage, is_certified, resumes) in
+        [(Stage::Resumed, true, false), (Stage::Accepted, false, false), (Stage::Accepted, true, true)]
+    {
+        details_of(&mut incoming.other).decisions = Some(overruling_of(successor, stage));
         incoming.is_certified = is_certified;
         receive(&mut gate, &cluster, &incoming);
         assert_eq!(gate.metadata.quarantine.is_none(), resumes, "{stage:?}");
     }
+}
+
+#[test]
+fn a_successor_yields_to_an_ancestor_that_keeps_serving_without_a_pause() {
+    let (mut cluster, mut incoming) = two_successors(1);
+    cluster.elect(N0);
+    incoming.other.cluster = Some(ClusterId(1));
+    incoming.other.ancestry.ancestors.clear();
+    let seconds = STANDOFF_TIME.0 / Nanos::secs(1).0;
+    let reason_after = |times: &mut dyn Iterator<Item = u64>| {
+        let mut gate = Gate::new(incoming.metadata.clone());
+        for second in times {
+            let now = incoming.now + Nanos::secs(second);
+            receive(&mut gate, &cluster, &IncomingHandshake { now, ..incoming.clone() });
+        }
+        gate.metadata.defeat.and_then(|defeat| defeat.reason)
+    };
+    assert_eq!(reason_after(&mut (0..seconds)), None);
+    assert_eq!(reason_after(&mut (0..=seconds)), Some(DefeatReason::KeepsServing));
+    assert_eq!(reason_after(&mut (0..5).chain(seconds..seconds + 5)), None);
+}
+
+#[test]
+fn a_removed_survivor_raises_the_revision_only_once_and_only_to_the_clock() {
+    let (cluster, mut incoming) = cluster_and_successor();
+    let removed = RemovedDisk { disk: DataDirectoryId(1), peer: Some("removed:1".into()) };
+    incoming.metadata.decisions.removed_disks = vec![removed];
+    incoming.now = UnixTime(1_797_940_800_000);
+    incoming.dialed = None;
+    incoming.other.addresses.peer = Some("removed:1".into());
+    incoming.other.revision = Revision(1 << 52);
+    let mut gate = Gate::new(incoming.metadata.clone());
+    receive(&mut gate, &cluster, &IncomingHandshake { is_certified: false, ..incoming.clone() });
+    assert_eq!(gate.metadata.revision_floor(), None);
+    receive(&mut gate, &cluster, &incoming);
+    let floor = gate.metadata.revision_floor().unwrap();
+    assert!(floor.0 < LONG_REVISION_MIN);
+    receive(&mut gate, &cluster, &IncomingHandshake { now: incoming.now + Nanos::secs(60), ..incoming.clone() });
+    assert_eq!(gate.metadata.revision_floor(), Some(floor));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::{
 use iosdb_config::ConfigError;
 use iosdb_core::{
     ClusterId, Index, Nanos, Revision,
-    message::{ReportedRole, Status},
+    message::{Report, ReportedRole},
     service::{SnapshotError, backup_file::Head},
 };
 use iosdb_engine_client::{MemberError, MemberErrors};
@@ -46,7 +46,7 @@ pub enum SnapshotSourceError {
 pub struct SnapshotSource {
     endpoint: String,
     is_relayed: bool,
-    status: Status,
+    report: Report,
     /// Whether the member was chosen without asking a quorum for the current revision.
     is_stale: bool,
 }
@@ -54,24 +54,24 @@ pub struct SnapshotSource {
 impl SnapshotSource {
     /// The member's id and address, for messages.
     pub fn name(&self) -> String {
-        format!("{} at {}", self.status.node, self.endpoint)
+        format!("{} at {}", self.report.status.node, self.endpoint)
     }
 
     /// Whether the member has applied the entry at `index`, or a write that came after `revision`.
     fn has_reached(&self, revision: Revision, index: Index) -> bool {
-        self.status.revision > revision || self.status.applied >= index
+        self.report.status.revision > revision || self.report.status.applied >= index
     }
 
     /// Waits until the member has a snapshot of everything that it had applied when it was polled. Returns the copy,
     /// from which no block has been read yet, and the header of the backup.
     pub fn begin(&self, access: &Cluster, cluster: ClusterId) -> io::Result<(SnapshotCopy, Head)> {
-        let copy = SnapshotCopy::begin(cluster, access.at(&self.endpoint), self.status.applied, access.timeout)?;
+        let copy = SnapshotCopy::begin(cluster, access.at(&self.endpoint), self.report.status.applied, access.timeout)?;
         let snapshot = copy.snapshot();
         // The backups of a series are ordered by their dates, so the date comes from the cluster and not from this
         // machine's clock.
-        let unix_ns = self.status.wall_clock_time.0.saturating_mul(1_000_000);
+        let unix_ns = self.report.status.wall_clock_time.0.saturating_mul(1_000_000);
         let head = Head::new(cluster, copy.node, unix_ns, snapshot.revision, snapshot.meta.index);
-        Ok((copy, Head { is_stale: self.is_stale, ..head }))
+        Ok((copy, Head { is_stale: self.is_stale, ..head }.with_family_of(&self.report)))
     }
 }
 
@@ -119,7 +119,7 @@ pub fn copy_from_any<T, E: From<SnapshotSourceError>>(
         // Such a member must also have reached the highest index that any member had after the read.
         if let Some(revision) = revision {
             let is_first_poll = index_min.is_none();
-            index_min = index_min.or(sources.iter().map(|source| source.status.applied).max());
+            index_min = index_min.or(sources.iter().map(|source| source.report.status.applied).max());
             let has_all_writes = |source: &SnapshotSource| source.has_reached(revision, index_min.unwrap_or_default());
             // A healthy follower is only a moment behind, and is still preferred to the leader.
             if is_first_poll && !sources.first().is_none_or(has_all_writes) {
@@ -155,8 +155,12 @@ fn rank_sources(
     tries_all: bool,
 ) -> Result<Vec<SnapshotSource>, SnapshotSourceError> {
     let to_source = |PolledMember { endpoint, relayed_by: through, response, .. }| {
-        let status = response.ok()?.status;
-        Some(SnapshotSource { endpoint, is_relayed: through.is_some(), status, is_stale: revision.is_none() })
+        Some(SnapshotSource {
+            endpoint,
+            is_relayed: through.is_some(),
+            report: response.ok()?,
+            is_stale: revision.is_none(),
+        })
     };
     let members = if tries_all { members::query_all(access)? } else { members::query_reachable(access)? };
     let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
@@ -164,9 +168,11 @@ fn rank_sources(
         return Err(SnapshotSourceError::Denied(denial.clone()));
     }
     let mut sources: Vec<SnapshotSource> = members.into_iter().filter_map(to_source).collect();
-    sources.retain(|source| source.status.cluster == Some(cluster) && Some(source.status.revision) >= revision);
+    sources.retain(|source| {
+        source.report.status.cluster == Some(cluster) && Some(source.report.status.revision) >= revision
+    });
     sources.sort_by_key(|source| {
-        (source.is_relayed, source.status.role == ReportedRole::Leader, Reverse(source.status.applied))
+        (source.is_relayed, source.report.status.role == ReportedRole::Leader, Reverse(source.report.status.applied))
     });
     Ok(sources)
 }

@@ -13,7 +13,7 @@ use iosdb_core::{
     Addresses, DataDirectoryId, NodeId,
     diagnosis::Step,
     lifecycle::role_after_takeover,
-    message::{Handshake, LinkRejection, Quarantine, Report},
+    message::{DefeatReason, Handshake, LinkRejection, Quarantine, Report},
 };
 
 const SAVE_WRITES_HINT: &str = "`ios recover --help` explains how to save the writes of the members that you abandon";
@@ -26,9 +26,8 @@ fn other_member<'a>(subject: &Subject<'a>) -> &'a Handshake {
     }
 }
 
-/// Whether `other` belongs to the original cluster. Only a cluster that was created by a takeover has ancestors.
-fn is_original(other: &Handshake) -> bool {
-    other.ancestry.ancestors.is_empty()
+fn is_replaced(subject: &Subject<'_>) -> bool {
+    subject.report.defeat_reason() == Some(DefeatReason::Replaced)
 }
 
 pub(super) fn keep_directory() -> Hint {
@@ -49,25 +48,36 @@ pub(super) fn find_original_disk(subject: &Subject<'_>) -> Hint {
 
 pub(super) fn redirect_clients(subject: &Subject<'_>) -> Hint {
     let other = other_member(subject);
+    let step = match subject.report.defeat_reason() {
+        Some(DefeatReason::Overruled) => format!(
+            "send the clients to {other}, because an operator has abandoned this takeover or this cluster, and the \
+             other cluster has continued"
+        ),
+        Some(DefeatReason::SurvivorRemoved) => format!(
+            "send the clients to {other}. That cluster has kept its quorum, and has removed the member that has taken \
+             over"
+        ),
+        _ => "send its clients to the new cluster".to_owned(),
+    };
     let revision = subject.status.revision;
-    if is_original(other) {
-        return format!(
-            "send the clients to {other}, because an operator has abandoned this takeover, and the original cluster \
-             has continued. This member has data up to revision {revision}: {SAVE_WRITES_HINT}"
-        )
-        .into();
-    }
     format!(
-        "send its clients to the new cluster. This member has data up to revision {revision}, which may include writes \
-         that the new cluster lacks: {SAVE_WRITES_HINT}"
+        "{step}. This member has data up to revision {revision}, which may include writes that the other cluster \
+         lacks: {SAVE_WRITES_HINT}"
     )
     .into()
 }
 
 pub(super) fn choose_cluster(subject: &Subject<'_>) -> Hint {
+    let situation = match subject.report.defeat_reason() {
+        Some(DefeatReason::ServedAtRestore) => "This member was restored from a backup while that cluster was serving",
+        Some(DefeatReason::KeepsServing) => {
+            "That cluster should have stopped, but has kept serving, because it cannot reach this one"
+        }
+        _ => "The original cluster has split into two",
+    };
     format!(
-        "choose the cluster to keep, this one or that of {}. The original cluster has split into two, and only one of \
-         them may serve clients. This member has data up to revision {}: {SAVE_WRITES_HINT}",
+        "choose the cluster to keep, this one or that of {}. {situation}, and only one of them may serve clients. This \
+         member has data up to revision {}: {SAVE_WRITES_HINT}",
         other_member(subject),
         subject.status.revision
     )
@@ -81,8 +91,8 @@ pub(super) fn join_other_cluster(subject: &Subject<'_>, step: &Step) -> LastReso
             format!("to abandon the writes of this member (up to revision {}),", subject.status.revision)
         }
         Step::ChooseCluster => "to keep the other cluster,".to_owned(),
-        _ if is_original(other) => "to return to the original cluster,".to_owned(),
-        _ => "to continue with the new cluster,".to_owned(),
+        _ if is_replaced(subject) => "to continue with the new cluster,".to_owned(),
+        _ => "to continue with the other cluster,".to_owned(),
     };
     join(subject, other).prefixed_with(&purpose)
 }
@@ -93,11 +103,13 @@ pub(super) fn resume(subject: &Subject<'_>, step: &Step) -> LastResort {
             "to abandon the older cluster instead, with its writes up to revision {}, resume this member",
             other_member(subject).revision
         ),
-        Step::ChooseCluster => {
+        _ if is_replaced(subject) => {
+            "only if you want to abandon the new cluster and its writes, stop the new cluster and resume this member"
+        }
+        _ => {
             "to keep this cluster and abandon the writes of the other cluster, stop the other cluster and resume this \
              member"
         }
-        _ => "only if you want to abandon the new cluster and its writes, stop the new cluster and resume this member",
     };
     match &subject.member.start {
         Some(start) => LastResort::at(subject.member, text, [recover(start, "resume")]),

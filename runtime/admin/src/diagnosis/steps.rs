@@ -132,6 +132,9 @@ pub(super) fn hint(problem: &Problem, members: &[PolledMember]) -> Hint {
             Hint::at(member(), text, [format!("{stop} && {start}")])
         }
         Step::SeparateClusters => "pass only endpoints of one cluster to --endpoints".into(),
+        Step::StopOneLeader => "stop the process that runs on the copy, and keep its data directory. If clients have \
+            used both, `ios recover --help` explains how to save their writes"
+            .into(),
         Step::CheckMemberIds => check_member_ids(&subject()),
         Step::CorrectAddresses(corrections) => correct_addresses(&subject(), corrections),
         Step::FindAddress(_) if subject().has_etcd_flags() && subject().status.cluster.is_none() => {

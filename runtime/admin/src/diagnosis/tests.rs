@@ -239,6 +239,7 @@ fn further_remedies() -> Vec<Remedy> {
     let mut remedies = Vec::from_iter(steps.into_iter().chain(more_steps).map(Remedy::from));
     remedies.extend([
         Step::CompareInitialMembers { other: 0 }.into(),
+        Step::StopOneLeader.into(),
         Step::Reserve { leader: NodeId(0) }.into(),
         Step::AddMember { needs_force: true }.into(),
         Remedy { may_need_format: true, ..Step::PutDirectoryBack.into() },

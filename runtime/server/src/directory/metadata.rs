@@ -46,12 +46,16 @@ impl DirectoryHandle {
     }
 }
 
-/// The id of the cluster that has caused the quarantine, formatted as in the file [`RESUMED`].
+/// The id of the cluster that has caused the quarantine, formatted as in the file [`RESUMED`]. The same cluster can
+/// cause another quarantine after a resume, so the text has the round of later ones.
 fn quarantine_cause(metadata: &Metadata) -> Option<String> {
     let (Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) = metadata.quarantine.as_ref()? else {
         return None;
     };
-    Some(format!("{:x}\n", other.cluster?.0))
+    Some(match metadata.defeat.filter(|defeat| defeat.reason.is_some()).map_or(0, |defeat| defeat.bar.round) {
+        0 => format!("{:x}\n", other.cluster?.0),
+        round => format!("{:x} {round}\n", other.cluster?.0),
+    })
 }
 
 /// Stores the metadata of a running member on a separate thread. Dropping the writer waits for the last write.

@@ -1,7 +1,11 @@
 //! Tests of formatting, opening and locking data directories. `cli/ios/compat/power_loss/` interrupts every step.
 
 use super::*;
-use iosdb_core::{ConfigurationSpec, NodeId, backup::RestoredLeases, service::Machine};
+use iosdb_core::{
+    ConfigurationSpec, NodeId,
+    backup::RestoredLeases,
+    service::{Machine, backup_file::Head},
+};
 use iosdb_store::Store;
 use tempfile::TempDir;
 
@@ -39,8 +43,9 @@ fn only_empty_directories_are_formatted_and_only_formatted_ones_opened() {
     format(root.path()).expect("the command may have died before it could report its success");
     assert_eq!(Directory::peek_identity(root.path()), identity);
     let state = Machine::new(Store::default(), configuration().session_ttl());
+    let head = Head::new(ClusterId(1), N0, 0, state.revision(), state.applied());
     assert!(
-        rejection(crate::restore(root.path(), N0, &configuration(), state, RestoredLeases::Keep))
+        rejection(crate::restore(root.path(), N0, &configuration(), &head, state, RestoredLeases::Keep))
             .contains("would destroy that data")
     );
 

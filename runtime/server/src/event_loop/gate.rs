@@ -10,7 +10,6 @@ use iosdb_core::{
     diagnosis::conditions::{QUARANTINED, REFUSED},
     lifecycle::{Gate, Metadata},
     links::{GatePolicy, LinkInput, Topology},
-    message::AbandonmentStage,
     service::Service,
 };
 use iosdb_net::clock::unix_ns;
@@ -54,9 +53,9 @@ impl<S: Service> EventLoop<S> {
     /// a second.
     pub(super) fn update_gate(&mut self, now: Time) {
         let GateDriver { gate, directory_handle, .. } = &mut self.gate;
-        let rejecting_peer = gate.observe(&self.node, UnixTime::from_nanos(unix_ns()));
+        let link_to_renew = gate.observe(&self.node, UnixTime::from_nanos(unix_ns()));
         directory_handle.resume_if_requested(&mut gate.metadata);
-        if let Some(peer) = rejecting_peer {
+        if let Some(peer) = link_to_renew {
             self.peers.step(now, LinkInput::Disconnect { peer }, &mut self.state.inputs);
         }
         self.publish_metadata();
@@ -103,12 +102,12 @@ impl<S: Service> EventLoop<S> {
         if let Some(floor) = metadata.revision_floor() {
             self.state.inputs.push_front(Input::RevisionFloor(floor));
             let is_new = published.and_then(|published| published.revision_floor()) != Some(floor);
-            let is_pending = metadata.abandonments.iter().any(|known| known.stage != AbandonmentStage::RevisionRaised);
+            let is_pending = self.node.status().revision < floor && !self.node.origin().is_waiting();
             if is_new && is_pending && self.node.service().requests_to_skip_to(floor).is_some() {
                 tracing::warn!(
-                    "a takeover was abandoned. Before this cluster accepts a write, it raises its revision above the \
-                     revisions of the abandoned cluster, and compacts its history. Clients must restart their \
-                     watches"
+                    "this cluster continues in place of another one with the same origin. Before it accepts a write, \
+                     it raises its revision above the revisions of that cluster, and compacts its history. Clients \
+                     must restart their watches"
                 );
             }
         }

@@ -10,7 +10,7 @@ use iosdb_core::{
     journal,
     lifecycle::Metadata,
     recover::SurvivingDisk,
-    service::{Machine, Service},
+    service::{Machine, Service, backup_file::Head},
 };
 use iosdb_net::clock::unix_ns;
 use std::{io, path::Path};
@@ -37,13 +37,14 @@ pub fn restore<S: Service>(
     data: &Path,
     node: NodeId,
     configuration: &Configuration,
+    head: &Head,
     state: Machine<S>,
     leases: RestoredLeases,
 ) -> Result<Origin, ServerError> {
     let restoration = restoration(node, configuration, state, leases)?;
     let origin = restoration.state().origin();
-    install_state(data, DirectoryState::Nothing, &Metadata::default().of_cluster(configuration, [].into()), restoration)
-        .map(|()| origin)
+    let metadata = Metadata::default().of_cluster(configuration, [].into()).of_backup(head.origin());
+    install_state(data, DirectoryState::Nothing, &metadata, restoration).map(|()| origin)
 }
 
 pub(super) fn restoration<S: Service>(

@@ -13,10 +13,10 @@ use crate::{
 use iosdb_core::{
     ClusterId, Membership, NodeId, UnixTime,
     backup::RestoredLeases,
-    lifecycle::{Contents, Intent, Metadata, StartRejection, Startup, Step, TakeoverRejection},
+    lifecycle::{Contents, Intent, Metadata, Probe, StartRejection, Startup, Step, TakeoverRejection},
     message::Handshake,
     recover::identity_in,
-    service::{Costs, Machine, Service},
+    service::{Costs, Machine, Service, backup_file::Head},
 };
 use iosdb_net::{BoundSocket, clock::unix_ns, names::is_loopback, tls::Certificates};
 use std::{path::Path, time::Duration};
@@ -47,8 +47,8 @@ pub trait ServerBinary: Send {
         Self::Service::default()
     }
 
-    /// The state to restore.
-    fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Self::Service>, Self::Error>;
+    /// The header and the state of the backup to restore.
+    fn backup(&mut self, config: &ServerConfig) -> Result<(Head, Machine<Self::Service>), Self::Error>;
 
     /// Records in the service's state the cluster that this one was taken over from.
     fn add_ancestor(_service: &mut Self::Service, _cluster: ClusterId) {}
@@ -88,7 +88,10 @@ pub fn prepare<P: ServerBinary>(binary: &mut P, data: &Path, intent: Intent) -> 
 
 /// Whether health checks must be served while `step` is performed.
 fn may_take_long(step: &Step) -> bool {
-    matches!(step, Step::Wait | Step::Listen | Step::TakeOver | Step::Clone(..) | Step::ChangeRestoredMembers(_))
+    matches!(
+        step,
+        Step::Wait | Step::Listen | Step::Query(..) | Step::TakeOver | Step::Clone(..) | Step::ChangeRestoredMembers(_)
+    )
 }
 
 struct Driver<'a, P> {
@@ -155,7 +158,8 @@ impl<P: ServerBinary> Driver<'_, P> {
             }),
             Step::Restore(metadata) => {
                 let replaces = if contents == Contents::Backup { self.found } else { DirectoryState::Nothing };
-                let state = self.binary.backup(&config)?;
+                let (head, state) = self.binary.backup(&config)?;
+                let metadata = complete(metadata).of_backup(head.origin());
                 let bytes = state.service().size();
                 let capacity = options.upgraded_capacity.or(options.capacity);
                 if let Some(quota) = capacity.map(|capacity| capacity.quota_bytes).filter(|quota| bytes > *quota) {
@@ -167,7 +171,7 @@ impl<P: ServerBinary> Driver<'_, P> {
                     );
                 }
                 install::restoration(*node, configuration, state, RestoredLeases::Keep)
-                    .and_then(|restoration| install::install_state(data, replaces, &complete(metadata), restoration))
+                    .and_then(|restoration| install::install_state(data, replaces, &metadata, restoration))
             }
             Step::Join(metadata) => match self.find_join_target(&contents)? {
                 Ok((id, membership)) => install::join(&config, self.found, id, &membership, metadata),
@@ -218,6 +222,7 @@ impl<P: ServerBinary> Driver<'_, P> {
                     )
                 }),
             Step::Listen => wait_for_callers(&config).map(|callers| self.startup.heard(callers)),
+            Step::Query(own, probes) => query(&config, *own, probes).map(|responses| self.startup.heard(responses)),
             Step::Store(metadata) => Directory::open(data)
                 .and_then(|disk| disk.directory_handle().store_metadata(&metadata))
                 .map_err(Into::into),
@@ -254,11 +259,17 @@ fn wait_for_callers(config: &ServerConfig) -> Result<Vec<Handshake>, ServerError
     Ok(session.received().to_vec())
 }
 
+/// Performs [`Step::Query`], and returns the handshakes of the other members.
+fn query(config: &ServerConfig, own: Handshake, probes: Vec<Probe>) -> Result<Vec<Handshake>, ServerError> {
+    let mut session = listen_for_peers(config, bind_peers(config)?, None)?;
+    session.query(own, probes).map_err(system_error("query the members of the old cluster"))?;
+    Ok(session.received().to_vec())
+}
+
 fn force_new_cluster<P: ServerBinary>(config: &ServerConfig, service: P::Service) -> Result<(), ServerError> {
     let attempt = || {
         let takeover = Takeover::begin(config, service, bind_peers(config)?)?;
-        let dead = takeover.survivor.missing;
-        takeover.check(dead)?;
+        takeover.check(Some(takeover.survivor.missing.unwrap_or_default()))?;
         takeover.describe_loss().iter().for_each(|line| tracing::warn!("{line}"));
         takeover.commit(true, P::add_ancestor)
     };

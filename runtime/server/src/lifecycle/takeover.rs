@@ -67,10 +67,18 @@ impl<S: Service + Send> Takeover<S> {
 
     /// Sentences about what may be lost, and whether other disks would save more.
     pub fn describe_loss(&self) -> Vec<String> {
-        let Survivor { missing, certain, written, handshake, is_corrupted, .. } = &self.survivor;
+        let Survivor { missing, certain, written, handshake, is_corrupted, gives_up_other_cluster, .. } =
+            &self.survivor;
         if missing.is_none() {
-            return vec!["this disk has every acknowledged write".to_owned()];
+            let text = "this disk has every write that its cluster has acknowledged. If another member has taken over \
+                before, or a backup was restored, the writes of that cluster are not on this disk";
+            return vec![text.to_owned()];
         }
+        let abandonment_warning = gives_up_other_cluster.then(|| {
+            "another cluster has replaced this member's cluster, and was given up with `ios recover resume`. The \
+             writes of that cluster are not on this disk"
+                .to_owned()
+        });
         let fresher = Some(self.survivor.fresher(self.callers.received())).filter(|members| !members.is_empty());
         let fresher_hint = fresher.map(|members| {
             format!(
@@ -82,8 +90,9 @@ impl<S: Service + Send> Takeover<S> {
         let revision = handshake.revision;
         let corruption_warning = is_corrupted
             .then(|| "this disk is corrupted, so a backup or another disk may have more of the data".to_owned());
-        fresher_hint
+        abandonment_warning
             .into_iter()
+            .chain(fresher_hint)
             .chain(corruption_warning)
             .chain([format!("this disk ends at revision {revision}. Writes after index {certain} may be lost{time}")])
             .collect()

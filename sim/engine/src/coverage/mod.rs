@@ -211,6 +211,8 @@ coverage_points! {
     RestoredMembersChanged = "restored_members_changed",
     /// A cluster goes into quarantine because of another successor of the same cluster.
     SuccessorsMeet = "successors_meet",
+    /// A restored member goes into quarantine at its start, because a cluster of its family has a leader.
+    RestoreMeetsLeader = "restore_meets_leader",
     /// A cluster other than the scenario's own is bootstrapped, and gets a ghost.
     FurtherClusterHasGhost = "further_cluster_has_ghost",
     /// A cluster acknowledges a write after an operator has abandoned a takeover in its favor.

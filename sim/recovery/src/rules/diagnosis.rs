@@ -3,7 +3,7 @@
 use super::{
     Rules,
     gate::OpenMember,
-    node::{endpoint_of, machine_at},
+    node::{addresses_of, endpoint_of, machine_at},
 };
 use crate::{
     hashing::{Map, fingerprint},
@@ -122,13 +122,14 @@ fn current_problems(examined: &[(MachineId, Examined)], reports: &[Option<Report
     problems
 }
 
-fn report_of(OpenMember { gate, node }: &OpenMember, state: Examined) -> Option<Report> {
+fn report_of(OpenMember { gate, node, .. }: &OpenMember, state: Examined) -> Option<Report> {
     let Examined::Running { log_length, is_restored, rejected_by, .. } = state else { return None };
     let mut report = node.report();
     report.status.commit_index = Index(log_length as u64);
     report.status.applied = report.status.commit_index;
     report.status.last_index = report.status.commit_index;
     report.rejection = rejected_by.map(|peer| (peer, LinkRejection::Disk));
+    report.addresses = addresses_of(node.member.address, node.member.name);
     report.spec = Some(node.configuration().spec().clone());
     report.client_addresses = node.addresses().into_iter().filter_map(|(id, own)| Some((id, own.peer?))).collect();
     report.may_shorten_members = is_restored;
@@ -158,7 +159,9 @@ fn advice_for(problems: &[Problem], examined: &[(MachineId, Examined)], reports:
             Step::StartMembers | Step::StartQuorum | Step::CompleteBootstrap => {
                 steps.extend(stopped.clone().map(|(machine, _)| Advice::Start(*machine)));
             }
-            Step::UseOriginalDirectory | Step::StopForkedMembers => steps.extend(subject.map(Advice::Stop)),
+            Step::UseOriginalDirectory | Step::StopForkedMembers | Step::StopOneLeader => {
+                steps.extend(subject.map(Advice::Stop));
+            }
             Step::CheckMemberIds | Step::CorrectAddresses(_) | Step::MoveOrRevert { .. } => {
                 steps.extend(subject.map(Advice::MoveBack));
             }

@@ -1,6 +1,7 @@
 //! Calls the gate of a running member, and the links' choice of whom to dial.
 //!
-//! Each call begins with a new gate. Apart from the metadata, a gate remembers only what it reports to operators.
+//! Each call begins with a new gate. What a gate remembers apart from the metadata matters only for its reports, and
+//! in a contact that lasts, which is a single call here.
 
 use super::{
     Rules,
@@ -12,8 +13,8 @@ use crate::{
     member::Member,
 };
 use iosdb_core::{
-    NodeId, Time,
-    lifecycle::{Contact, Gate, NodeState},
+    Nanos, NodeId, Time, UnixTime,
+    lifecycle::{CONTENTION_TIME, Contact, Gate, NodeState, Probe, STANDOFF_TIME},
     links::{DialTarget, GatePolicy, HandshakePolicy, LinkInput, LinkSettings, Links, NoTls, Topology},
     message::Handshake,
 };
@@ -26,31 +27,43 @@ pub struct Dial {
     pub peer: Option<NodeId>,
 }
 
-/// The result of one connection.
+/// For how long two members are in contact.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Duration {
+    OneHandshake,
+    /// The dialer repeats its handshake once a second, for longer than any rule waits.
+    Lasting,
+}
+
+/// The result of a contact.
 #[derive(Clone, Copy)]
 pub struct Exchange {
     pub dialer: MetadataId,
     pub acceptor: MetadataId,
     /// Whether both ends pass the connection on to their nodes.
     pub may_link: bool,
+    /// Whether the dialer and the acceptor close the links to their leaders, in order to repeat the handshake.
+    pub renews_link: [bool; 2],
 }
 
 #[derive(Default)]
 pub(super) struct Cache {
     dials: Map<Member, Rc<[Dial]>>,
     observations: Map<(Option<Member>, Member), MetadataId>,
-    exchanges: Map<(Member, Dial, Member), Exchange>,
+    exchanges: Map<(Member, Dial, Member, Duration), Exchange>,
+    expirations: Map<Member, MetadataId>,
 }
 
 /// A member whose node is open.
 pub(super) struct OpenMember {
     pub gate: Gate,
     pub node: AbstractNode,
+    now: UnixTime,
 }
 
 impl OpenMember {
     fn policy(&mut self) -> GatePolicy<'_, AbstractNode> {
-        GatePolicy { gate: &mut self.gate, node: &self.node, now: time_in(self.node.member.now) }
+        GatePolicy { gate: &mut self.gate, node: &self.node, now: self.now }
     }
 
     pub fn greet(&mut self, dial: Dial) -> Handshake {
@@ -84,7 +97,8 @@ impl OpenMember {
 
 impl Rules {
     pub(super) fn open(&self, member: &Member) -> OpenMember {
-        OpenMember { gate: Gate::new(self.metadata(member.directory.metadata).clone()), node: self.node_of(member) }
+        let gate = Gate::new(self.metadata(member.directory.metadata).clone());
+        OpenMember { gate, node: self.node_of(member), now: time_in(member.now) }
     }
 
     /// The addresses that `member` dials, unless it has a link there.
@@ -92,7 +106,7 @@ impl Rules {
         if let Some(dials) = self.gate_cache.dials.get(member) {
             return dials.clone();
         }
-        let OpenMember { gate, node } = self.open(member);
+        let OpenMember { gate, node, .. } = self.open(member);
         let mut members = BTreeMap::from([(node.id(), addresses_of(member.address, member.name))]);
         gate.metadata.complete_addresses(node.id(), &mut members);
         let peers = members.iter().filter_map(|(id, addresses)| Some((*id, addresses.peer.clone()?))).collect();
@@ -111,7 +125,7 @@ impl Rules {
         if let Some(metadata) = self.gate_cache.observations.get(&(earlier, member)) {
             return *metadata;
         }
-        let OpenMember { mut gate, node } = self.open(&member);
+        let OpenMember { mut gate, node, .. } = self.open(&member);
         if let Some(earlier) = &earlier {
             gate.observe(&self.node_of(earlier), time_in(earlier.now));
         }
@@ -121,19 +135,56 @@ impl Rules {
         metadata
     }
 
-    pub fn connect(&mut self, dialer: Member, dial: Dial, acceptor: Member) -> Exchange {
-        if let Some(exchange) = self.gate_cache.exchanges.get(&(dialer, dial, acceptor)) {
+    /// Lets the gate observe `member` when so much time has passed that its timers have expired.
+    pub fn expire_timers(&mut self, member: Member) -> MetadataId {
+        if let Some(metadata) = self.gate_cache.expirations.get(&member) {
+            return *metadata;
+        }
+        let OpenMember { mut gate, node, now } = self.open(&member);
+        gate.observe(&node, now + STANDOFF_TIME + CONTENTION_TIME);
+        let metadata = self.update(member.directory.metadata, gate.metadata);
+        self.gate_cache.expirations.insert(member, metadata);
+        metadata
+    }
+
+    pub fn connect(&mut self, dialer: Member, dial: Dial, acceptor: Member, duration: Duration) -> Exchange {
+        if let Some(exchange) = self.gate_cache.exchanges.get(&(dialer, dial, acceptor, duration)) {
             return *exchange;
         }
         let mut dialing = self.open(&dialer);
         let mut accepting = self.open(&acceptor);
+        let may_link = dialing.connect(dial, &mut accepting);
+        let end = dialing.now + STANDOFF_TIME;
+        while duration == Duration::Lasting && dialing.now < end && dialing.gate.metadata.quarantine.is_none() {
+            dialing.now = dialing.now + Nanos::secs(1);
+            dialing.connect(dial, &mut accepting);
+        }
         let exchange = Exchange {
-            may_link: dialing.connect(dial, &mut accepting),
+            may_link,
+            renews_link: [&mut dialing, &mut accepting].map(|open| open.gate.observe(&open.node, open.now).is_some()),
             dialer: self.update(dialer.directory.metadata, dialing.gate.metadata),
             acceptor: self.update(acceptor.directory.metadata, accepting.gate.metadata),
         };
-        self.gate_cache.exchanges.insert((dialer, dial, acceptor), exchange);
+        self.gate_cache.exchanges.insert((dialer, dial, acceptor, duration), exchange);
         exchange
+    }
+
+    /// The handshakes that a process at `address` receives while it dials `probes`, each with its sender.
+    pub(super) fn query(
+        &mut self,
+        address: MachineId,
+        own: &Handshake,
+        probes: &[Probe],
+        peers: &[Member],
+    ) -> Vec<(MachineId, Handshake)> {
+        let greeting = own.clone().into_greeting();
+        let mut received = self.greetings_at(address, peers);
+        for probe in probes {
+            if let Some(peer) = peers.iter().find(|peer| peer.address == machine_at(&probe.peer.address)) {
+                received.push((peer.address, self.open(peer).respond(&greeting)));
+            }
+        }
+        received
     }
 
     /// The greetings that arrive at `address` from those of `peers` that dial it, each with its sender.

@@ -10,17 +10,21 @@ mod startup;
 mod takeover;
 
 pub use diagnosis::{Advice, Examined};
-pub use gate::Dial;
+pub use gate::{Dial, Duration};
 pub use startup::{Start, StartStep};
 pub use takeover::Successor;
 
 use crate::{
     hashing::Map,
     ids::{ClusterNumber, Era, MetadataId},
-    member::{Directory, Member},
+    member::{Backup, Directory, Member},
 };
-use iosdb_core::{Configuration, Revision, lifecycle::Metadata};
-use node::{AbstractNode, cluster_id, revision_in, time_in};
+use iosdb_core::{
+    Configuration, Revision,
+    lifecycle::{BackupOrigin, Metadata},
+    message::Quarantine,
+};
+use node::{AbstractNode, cluster_id, cluster_number, endpoint_of, revision_in, time_in};
 use std::rc::Rc;
 
 #[derive(Default)]
@@ -61,10 +65,30 @@ impl Rules {
         self.metadata(directory.metadata).quarantine.is_some()
     }
 
+    /// The cluster that has caused such a quarantine, as the member names it to its operator.
+    pub fn winner_of(&self, directory: &Directory) -> Option<ClusterNumber> {
+        match self.metadata(directory.metadata).quarantine.as_ref()? {
+            Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other) => other.cluster.map(cluster_number),
+            Quarantine::OldCopy | Quarantine::Forked => None,
+        }
+    }
+
     /// Whether a leader with this directory must raise the revision before it accepts a write.
     pub fn must_raise_revision(&self, directory: &Directory) -> bool {
         let floor = self.metadata(directory.metadata).revision_floor();
         floor.is_some_and(|floor| revision_in(directory.log.era) < floor)
+    }
+
+    /// What a backup remembers of the metadata in `directory`.
+    pub fn ancestry_of(&mut self, directory: &Directory) -> MetadataId {
+        let Metadata { genesis, ancestry, .. } = self.metadata(directory.metadata).clone();
+        self.store(Metadata { genesis, ancestry, ..Metadata::default() })
+    }
+
+    fn origin_of(&self, backup: &Backup) -> BackupOrigin {
+        let ancestors = self.metadata(backup.ancestry).ancestry.ancestors.iter().map(|(cluster, _)| *cluster);
+        let clusters = [cluster_id(backup.cluster)].into_iter().chain(ancestors).collect();
+        BackupOrigin { clusters, peers: backup.addresses.iter().map(endpoint_of).collect() }
     }
 
     /// `ios recover resume`.

@@ -36,6 +36,10 @@ pub fn cluster_id(cluster: ClusterNumber) -> ClusterId {
     ClusterId(u128::from(cluster.0) + 1)
 }
 
+pub fn cluster_number(id: ClusterId) -> ClusterNumber {
+    ClusterNumber(id.0 as u8 - 1)
+}
+
 fn directory_id(disk: DiskId) -> DataDirectoryId {
     DataDirectoryId(u128::from(disk.machine.0) << 8 | u128::from(disk.serial))
 }
@@ -239,5 +243,9 @@ impl NodeState for AbstractNode {
 
     fn quarantine(&self) -> Option<&Quarantine> {
         self.quarantine.as_ref()
+    }
+
+    fn can_raise_revision(&self) -> bool {
+        true
     }
 }

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     ids::{Era, MachineId, MetadataId},
-    member::{Flags, Log, Member},
+    member::{Backup, Flags, Log, Member},
 };
 use iosdb_core::{
     Addresses, Configuration, NodeId,
@@ -68,7 +68,7 @@ impl Start {
         &mut self,
         rules: &mut Rules,
         own: Option<Member>,
-        has_backup: bool,
+        backup: Option<&Backup>,
         peers: &[Member],
     ) -> StartStep {
         let contents = match &own {
@@ -76,14 +76,17 @@ impl Start {
                 Some(Box::new(rules.node_of(own).identity().clone())),
                 Box::new(rules.metadata(own.directory.metadata).clone()),
             ),
-            None if has_backup => Contents::Backup,
+            None if backup.is_some() => Contents::Backup,
             None => Contents::Empty,
         };
         loop {
             let Ok(step) = self.startup.next_step(&contents, time_in(self.now)) else { return StartStep::Exit };
             match step {
                 Step::Bootstrap(metadata) => return StartStep::Bootstrap(self.for_listed_members(rules, metadata)),
-                Step::Restore(metadata) => return StartStep::Restore(self.for_listed_members(rules, metadata)),
+                Step::Restore(metadata) => {
+                    let origin = rules.origin_of(backup.expect("only a backup is restored"));
+                    return StartStep::Restore(self.for_listed_members(rules, metadata.of_backup(origin)));
+                }
                 Step::Join(metadata) => {
                     if let Some(step) = self.find_cluster(rules, metadata, peers) {
                         return step;
@@ -99,6 +102,10 @@ impl Start {
                 Step::Listen => {
                     let greetings = rules.greetings_at(self.address, peers);
                     self.startup.heard(greetings.into_iter().map(|(_, greeting)| greeting).collect());
+                }
+                Step::Query(own, probes) => {
+                    let responses = rules.query(self.address, &own, &probes, peers);
+                    self.startup.heard(responses.into_iter().map(|(_, response)| response).collect());
                 }
                 Step::Store(metadata) => return StartStep::Store(rules.store(metadata)),
                 Step::Wait => return StartStep::Wait,

@@ -2,7 +2,7 @@
 
 use super::{
     Rules,
-    node::{cluster_id, endpoint_of, machine_at, revision_in},
+    node::{cluster_id, endpoint_of, revision_in},
 };
 use crate::{
     hashing::Map,
@@ -21,7 +21,7 @@ pub struct Successor {
     pub metadata: MetadataId,
     /// Whether `ios recover takeover` needs `--accept-loss`.
     pub needs_acceptance: bool,
-    /// Whether the operator is told that the disk has every acknowledged write.
+    /// Whether the operator is told that the disk has every write that its own cluster has acknowledged.
     pub claims_every_write: bool,
     /// The machines from which the survivor has received a handshake.
     pub responders: MachineSet,
@@ -76,13 +76,7 @@ impl Rules {
 
     fn decide_takeover(&mut self, member: &Member, peers: &[Member], is_forced: bool) -> Option<Successor> {
         let survivor = self.survivor_of(member)?;
-        let greeting = survivor.handshake.clone().into_greeting();
-        let mut received = self.greetings_at(member.address, peers);
-        for probe in survivor.probes() {
-            if let Some(peer) = peers.iter().find(|peer| peer.address == machine_at(&probe.peer.address)) {
-                received.push((peer.address, self.open(peer).respond(&greeting)));
-            }
-        }
+        let received = self.query(member.address, &survivor.handshake, &survivor.probes(), peers);
         let (responders, handshakes): (Vec<_>, Vec<_>) = received.into_iter().unzip();
         let needs_acceptance = match survivor.check(&handshakes, None) {
             Ok(()) => false,

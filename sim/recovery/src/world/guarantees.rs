@@ -49,8 +49,10 @@ impl<'a> Side<'a> {
         let ghost = &self.world.ghost;
         ghost.facts_at(self.machine).filter_map(move |fact| {
             let Fact::Overruling(overruling) = fact else { return None };
-            let against = overruling.against;
-            let applies = against == self.other || ghost.branch(self.other, self.cluster).any(|known| known == against);
+            // A decision against an ancestor is no decision against one's own successors.
+            let is_own_successor =
+                ghost.is_in_lineage(overruling.against, self.cluster) && ghost.is_in_lineage(self.cluster, self.other);
+            let applies = ghost.is_in_lineage(overruling.against, self.other) && !is_own_successor;
             applies.then_some(overruling)
         })
     }
@@ -93,7 +95,10 @@ fn has_report(side: Side<'_>) -> bool {
     let world = side.world;
     let has_yielded =
         |machine| world.machine(machine).data.and_then(|data| data.stop).is_some_and(|stop| stop.by == side.other);
-    let is_voter = |machine| world.directory(side.machine).log.lists(world.directory(machine).disk);
+    let is_voter = |machine| {
+        let mut voters = world.directory(side.machine).log.voters();
+        voters.any(|voter| voter.disk == world.directory(machine).disk && voter.address == machine)
+    };
     let reporters = running_members_of(world, side.cluster).filter(is_voter).filter(has_yielded);
     are_in_contact(world, world.led_by(side.machine), reporters)
 }
@@ -151,7 +156,7 @@ pub fn check_takeover(
         } else if side.has_overruled() {
             Violation::KnownLossIsNotAccepted
         } else {
-            Violation::TakeoverClaimsEveryWrite
+            Violation::TakeoverMissesUnseenSuccessor
         });
     }
 
@@ -171,6 +176,24 @@ pub fn check_takeover(
     }
 }
 
+/// Guarantee 4, for the restored member that has just started on `machine`. If it completes its cluster, that must not
+/// begin beside a leader of the family at an address of the backup.
+pub fn check_restore(world: &World, machine: MachineId, backup_addresses: MachineSet) -> Option<Violation> {
+    let data = world.machine(machine).data.filter(|data| data.stop.is_none())?;
+    let Some(Origin::Restore { parent }) = data.pending_origin else { return None };
+    let in_reach = world.running().intersection(world.side_of(machine));
+    let is_ready = |member| {
+        let other = world.machine(member).data;
+        in_reach.contains(member) && other.is_some_and(|other| other.is_restored() && other.stop.is_none())
+    };
+    let is_resumed = world.ghost.facts_at(machine).any(|fact| matches!(fact, Fact::Overruling(_)));
+    let is_related =
+        |leader| world.cluster_at(leader).is_some_and(|cluster| world.ghost.is_same_family(cluster, parent));
+    let has_leader = world.serving().intersection(in_reach).intersection(backup_addresses).iter().any(is_related);
+    let begins = data.directory.log.addresses().iter().all(is_ready);
+    (begins && has_leader && !is_resumed).then_some(Violation::RestoreBesideLeader)
+}
+
 /// Guarantee 3: the next write of `leader` gets a revision above all that its family has issued.
 fn check_numbers(world: &World, leader: MachineId) -> Violations {
     let log = &world.directory(leader).log;
@@ -185,7 +208,8 @@ fn check_numbers(world: &World, leader: MachineId) -> Violations {
             continue;
         }
         let witnesses = running_members_of(world, writer).filter(|machine| world.directory(machine).log.era >= era);
-        let is_in_contact = are_in_contact(world, world.led_by(leader), witnesses);
+        // Anybody can call, so a cluster knows only those that it dials.
+        let is_in_contact = dials(world, world.led_by(leader), witnesses);
         violations.insert(if writer == cluster {
             Violation::OldCopyRepeatsRevisions
         } else if is_in_contact {
@@ -202,21 +226,47 @@ fn check_numbers(world: &World, leader: MachineId) -> Violations {
     violations
 }
 
-/// Guarantee 4: judges the quarantine that the member on `machine` enters after a handshake with `peer`. Returns `None`
-/// if it follows from an operator's decision that the member has not overruled.
-pub fn judge_stop(world: &World, machine: MachineId, peer: MachineId) -> Option<Violation> {
-    let own = Side::new(world, machine, world.cluster_at(machine).and(world.cluster_at(peer))?);
-    let other = Side::new(world, peer, own.cluster);
-    if !world.ghost.is_same_family(own.cluster, other.cluster) {
+/// Guarantee 4: judges the quarantine that a member enters at its start. A new cluster may yield to one that exists.
+pub fn judge_stop_at_start(world: &World, machine: MachineId, by: ClusterNumber) -> Option<Violation> {
+    let data = world.machine(machine).data?;
+    match data.pending_origin {
+        Some(Origin::Restore { parent }) if world.ghost.is_same_family(parent, by) => None,
+        Some(Origin::Empty) => None,
+        None if world.ghost.origin(data.directory.log.cluster?) == Origin::Empty => None,
+        _ => Some(Violation::StoppedByOtherFamily),
+    }
+}
+
+/// Guarantee 4: judges the quarantine for the cluster `by` that the member on `machine` enters after a handshake with
+/// `peer`. Returns `None` if it follows from an operator's decision that the member has not overruled.
+pub fn judge_stop(world: &World, machine: MachineId, peer: MachineId, by: ClusterNumber) -> Option<Violation> {
+    let own = Side::new(world, machine, world.cluster_at(machine).and(Some(by))?);
+    if !world.ghost.is_same_family(own.cluster, by) {
         // A member that has lost its disk may begin an empty cluster in place of the real one. That one has to yield.
-        let is_older_family = world.ghost.lineage(other.cluster).any(|cluster| cluster < own.cluster);
+        let is_older_family = world.ghost.lineage(by).any(|cluster| cluster < own.cluster);
         let is_mistake = world.ghost.origin(own.cluster) == Origin::Empty && is_older_family;
         return (!is_mistake).then_some(Violation::StoppedByOtherFamily);
     }
-    // The peer may only pass on what a quorum of its cluster has accepted.
-    let members = world.all.filter(|member| world.cluster_at(member) == Some(other.cluster));
-    let is_overruled = members.iter().any(|machine| Side { machine, ..other }.has_accepted_overruling());
-    if is_overruled || other.has_removed_survivor() {
+    if world.cluster_at(peer) != Some(by) {
+        // The peer reports its own quarantine. That is as good as its cause, unless this member knows a later decision.
+        let is_later = |fact: Fact| match fact {
+            Fact::Overruling(overruling) => own.overrulings().any(|known| known == overruling),
+            _ => false,
+        };
+        let is_outdated = world.ghost.facts_beyond(machine, peer).any(is_later) && !is_overruled_by(world, own);
+        let cause = world.machine(peer).data.and_then(|data| data.stop).expect("only a quarantine is reported");
+        return if is_outdated { Some(Violation::StoppedByOverruledCluster) } else { cause.violation };
+    }
+    let other = Side::new(world, peer, own.cluster);
+    // Guarantee 1 needs one of the two to stop, and the other one cannot be told.
+    let are_both_serving = world.serving().contains(machine) && world.serving().contains(peer);
+    let is_last_resort = are_both_serving
+        && !dials(
+            world,
+            running_members_of(world, by),
+            running_members_of(world, own.cluster).intersection(world.serving()),
+        );
+    if is_overruled_by(world, own) || other.has_removed_survivor() || is_last_resort {
         return None;
     }
     if own.overrulings().any(|overruling| overruling.against == other.cluster) {
@@ -230,15 +280,18 @@ pub fn judge_stop(world: &World, machine: MachineId, peer: MachineId) -> Option<
     }
     let peers = running_members_of(world, other.cluster).intersection(world.side_of(peer));
     let has_quorum = world.is_quorum(&world.directory(peer).log, peers);
-    let is_in_place = |origin| matches!(origin, Origin::Takeover { is_in_place: true, .. });
     match (own.own_origins().next(), other.own_origins().next()) {
         (None, Some(_)) => None,
         // The operator has decided twice without knowing.
         (Some(_), Some(_)) => (!has_quorum).then_some(Violation::StoppedByRivalWithoutQuorum),
-        // Guarantee 1 needs one of the two to stop, and this one may be a drill.
-        (Some(_), None) if has_quorum && !own.own_origins().all(is_in_place) => None,
         (_, None) => Some(Violation::StoppedByReplacedCluster),
     }
+}
+
+/// Whether a quorum of the other cluster has accepted an overruling of this one.
+fn is_overruled_by(world: &World, own: Side<'_>) -> bool {
+    let members = world.all.filter(|member| world.cluster_at(member) == Some(own.other));
+    members.iter().any(|member| Side::new(world, member, own.cluster).has_accepted_overruling())
 }
 
 /// Guarantee 4: the cluster of `machine` is not kept from serving by quarantines without a justification.

@@ -13,8 +13,8 @@ mod protocol;
 use crate::{
     action::Action,
     ghost::{Ghost, Origin, Place, Places},
-    ids::{ClusterNumber, DiskId, Era, MACHINES_MAX, MachineId, MachineSet},
-    member::{Directory, Flags, Member},
+    ids::{ClusterNumber, DiskId, Era, MACHINES_MAX, MachineId, MachineSet, MetadataId},
+    member::{Backup, Directory, Flags, Member},
     rules::Rules,
     violation::{Violation, Violations},
 };
@@ -74,12 +74,6 @@ pub struct Machine {
     disks_formatted: u8,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Backup {
-    cluster: ClusterNumber,
-    addresses: MachineSet,
-}
-
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct World {
     machines: [Machine; MACHINES_MAX],
@@ -108,7 +102,7 @@ impl World {
             all: MachineSet::first(members + spares),
             initial_members,
             cut_off: MachineSet::EMPTY,
-            backup: Backup { cluster: ClusterNumber(0), addresses: initial_members },
+            backup: Backup { cluster: ClusterNumber(0), addresses: initial_members, ancestry: MetadataId(0) },
             now: Era(0),
             ghost: Ghost::default(),
         };

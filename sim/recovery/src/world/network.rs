@@ -3,7 +3,7 @@
 use super::{Context, Process, Stop, World, guarantees};
 use crate::{
     ids::{MachineId, MachineSet, MetadataId},
-    rules::{Dial, Rules},
+    rules::{Dial, Duration, Rules},
     violation::Violation,
 };
 
@@ -25,11 +25,33 @@ impl World {
             }
             self.exchange_handshakes(context.rules);
             self.stop_removed_members(context.rules);
-            if self.machines == before {
+            if self.machines == before && !self.let_time_pass(context.rules) {
                 return;
             }
         }
         context.violations.insert(Violation::NeverSettles);
+    }
+
+    /// Runs the rules that act only after some time. Returns whether that has changed anything.
+    fn let_time_pass(&mut self, rules: &mut Rules) -> bool {
+        let before = self.machines;
+        for dialer in self.serving().iter() {
+            let others = self.machine(dialer).dialed.intersection(self.serving());
+            let others = others.difference(self.machine(dialer).links);
+            if others.is_empty() {
+                continue;
+            }
+            for dial in rules.dials(&self.member(dialer)).iter().filter(|dial| others.contains(dial.address)) {
+                self.connect(rules, dialer, *dial, Duration::Lasting);
+                if self.machines != before {
+                    return true;
+                }
+            }
+        }
+        for machine in self.running().filter(|machine| rules.is_quarantined(self.directory(machine))).iter() {
+            self.data_mut(machine).directory.metadata = rules.expire_timers(self.member(machine));
+        }
+        self.machines != before
     }
 
     fn exchange_handshakes(&mut self, rules: &mut Rules) {
@@ -46,7 +68,7 @@ impl World {
                 continue;
             }
             for dial in rules.dials(&self.member(dialer)).iter().filter(|dial| unlinked.contains(dial.address)) {
-                if self.connect(rules, dialer, *dial) {
+                if self.connect(rules, dialer, *dial, Duration::OneHandshake) {
                     admitted.push((dialer, dial.address));
                 }
             }
@@ -57,10 +79,15 @@ impl World {
     }
 
     /// Returns whether both gates admit the connection.
-    fn connect(&mut self, rules: &mut Rules, dialer: MachineId, dial: Dial) -> bool {
-        let exchange = rules.connect(self.member(dialer), dial, self.member(dial.address));
+    fn connect(&mut self, rules: &mut Rules, dialer: MachineId, dial: Dial, duration: Duration) -> bool {
+        let exchange = rules.connect(self.member(dialer), dial, self.member(dial.address), duration);
         self.store_after_handshake(rules, dialer, exchange.dialer, dial.address);
         self.store_after_handshake(rules, dial.address, exchange.acceptor, dialer);
+        for (machine, renews_link) in [dialer, dial.address].into_iter().zip(exchange.renews_link) {
+            if let Some(leader) = self.machine(machine).leader.filter(|_| renews_link) {
+                self.unlink(machine, leader);
+            }
+        }
         self.machine_mut(dialer).dialed = self.machine(dialer).dialed.with(dial.address);
         exchange.may_link
     }
@@ -71,8 +98,8 @@ impl World {
         if !rules.is_quarantined(self.directory(machine)) {
             self.data_mut(machine).stop = None;
         } else if !was_quarantined {
-            let stop = |by| Stop { by, violation: guarantees::judge_stop(self, machine, peer) };
-            self.data_mut(machine).stop = self.cluster_at(peer).map(stop);
+            let stop = |by| Stop { by, violation: guarantees::judge_stop(self, machine, peer, by) };
+            self.data_mut(machine).stop = rules.winner_of(self.directory(machine)).map(stop);
             self.close_links(machine);
         }
     }

@@ -1,11 +1,11 @@
 //! Lists the actions that are possible in a state, and performs them.
 
-use super::{Backup, Context, Data, Process, World, guarantees, process::Forcing};
+use super::{Context, Data, Process, World, guarantees, process::Forcing};
 use crate::{
     action::Action,
     ghost::{Fact, Overruling, Place},
     ids::{ClusterNumber, MachineId, MachineSet},
-    member::{Flags, Voter},
+    member::{Backup, Flags, Voter},
     rules::Rules,
     violation::Violations,
 };
@@ -143,7 +143,7 @@ impl World {
             Action::Wipe(machine) => self.wipe(machine),
             Action::Move { from, to } => self.move_member(context, from, to),
             Action::Copy { from, to } => self.copy_directory(from, to),
-            Action::BackUp(machine) => self.back_up(machine),
+            Action::BackUp(machine) => self.back_up(context.rules, machine),
             Action::Restore { on, members } => self.restore(context, on, members),
             Action::SaveFiles => self.save_files(),
             Action::PutBack(machines) => self.put_back(context, machines),
@@ -266,14 +266,16 @@ impl World {
         self.start(context, to, false);
     }
 
-    fn back_up(&mut self, machine: MachineId) {
+    fn back_up(&mut self, rules: &mut Rules, machine: MachineId) {
         let Some(cluster) = self.cluster_at(machine) else { return };
-        self.backup = Backup { cluster, addresses: self.directory(machine).log.addresses() };
+        let directory = self.directory(machine);
+        self.backup = Backup { cluster, addresses: directory.log.addresses(), ancestry: rules.ancestry_of(directory) };
         self.ghost.copy(Place::Directory(machine), Place::Backup, |fact| matches!(fact, Fact::Write { .. }));
     }
 
     fn restore(&mut self, context: &mut Context<'_>, on: MachineSet, listed: MachineSet) {
         on.iter().for_each(|machine| self.erase(machine));
+        self.run_protocol(context.rules);
         for name in on.iter() {
             self.machine_mut(name).flags = Some(Flags { name, listed, ..Flags::default() });
             self.start(context, name, true);

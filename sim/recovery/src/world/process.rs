@@ -1,6 +1,6 @@
 //! Starts and stops processes, and performs the steps of a start.
 
-use super::{Context, Data, Process, World, guarantees};
+use super::{Context, Data, Process, Stop, World, guarantees};
 use crate::{
     ghost::{Fact, Origin, Place},
     ids::{DiskId, Era, MachineId, MachineSet, MetadataId},
@@ -57,7 +57,7 @@ impl World {
         };
         self.machine_mut(machine).process = loop {
             let own = self.machine(machine).data.is_some().then(|| self.member(machine));
-            match start.next_step(context.rules, own, has_backup, &peers) {
+            match start.next_step(context.rules, own, has_backup.then_some(&self.backup), &peers) {
                 StartStep::Bootstrap(metadata) => self.install_initial_disk(machine, flags.listed, metadata, false),
                 StartStep::Restore(metadata) => self.install_initial_disk(machine, flags.listed, metadata, true),
                 StartStep::Join { node, mut log, metadata } => {
@@ -82,6 +82,15 @@ impl World {
         };
         if let Some(data) = &mut self.machine_mut(machine).data {
             data.has_seen_flag = flags.is_forced;
+        }
+        if let Some(Data { directory, stop: None, .. }) = self.machine(machine).data
+            && let Some(by) = context.rules.winner_of(&directory)
+        {
+            self.data_mut(machine).stop =
+                Some(Stop { by, violation: guarantees::judge_stop_at_start(self, machine, by) });
+        }
+        if has_backup {
+            context.violations.extend(guarantees::check_restore(self, machine, self.backup.addresses));
         }
     }
 
@@ -130,10 +139,7 @@ impl World {
         let Some(successor) = context.rules.take_over(member, self.peers_of(machine), is_forced) else { return false };
         guarantees::check_takeover(self, machine, &successor, is_forced, &mut context.violations);
         let survivor = member.directory.disk;
-        let is_elsewhere =
-            member.directory.log.voters().any(|voter| voter.disk == survivor && voter.address != machine);
-        let origin = Origin::Takeover { parent, survivor, is_in_place: !is_elsewhere };
-        self.install_from_survivor(machine, successor.metadata, origin);
+        self.install_from_survivor(machine, successor.metadata, Origin::Takeover { parent, survivor });
         true
     }
 }

@@ -13,8 +13,9 @@ use std::{collections::BTreeMap, path::PathBuf};
 pub enum Recover {
     /// Turn a stopped member into a new single-member cluster, with the data that this member has
     ///
-    /// The command first contacts all other members. It changes nothing if they have a leader or a quorum, or if
-    /// another member has already taken over. The member's old files are kept.
+    /// The command first contacts all other members. It changes nothing if they have a leader or a quorum, if
+    /// another member has already taken over, or if a cluster with the same origin is serving. The member's old files
+    /// are kept.
     ///
     /// When a member of the old cluster contacts this member, the old member is quarantined: it stops serving clients.
     /// However, old members that are still running but cannot reach this member are not quarantined, and may keep
@@ -28,14 +29,14 @@ pub enum Recover {
     },
     /// Lift the quarantine of a member that conflicts with another cluster, for example after a takeover
     ///
-    /// You do not have to stop the member. After this command, the member ignores the other cluster. Stop the other
-    /// cluster first, or there will be two clusters.
+    /// You do not have to stop the member. After this command, the member ignores the other cluster, which goes into
+    /// quarantine when it hears of that. Stop the other cluster first, because its writes are given up.
     #[command(before_help = "Example:\n  ios recover resume /var/lib/ios")]
     Resume {
         /// Data directory of the member
         data: PathBuf,
-        /// Make the member ignore the cluster with this id, which a takeover has created. Use this option if the member
-        /// has never had contact with that cluster. The member must be stopped
+        /// Make the member ignore the cluster with this id, which a takeover or a restore has created. Use this option
+        /// if the member has never had contact with that cluster. The member must be stopped
         #[arg(long, value_name = "CLUSTER", value_parser = parse_cluster_id)]
         abandon: Option<ClusterId>,
         /// The highest revision that the abandoned cluster has reported, so that this cluster continues above it.

@@ -215,6 +215,8 @@ struct SurvivingDisks {
     corrupted_directories: Vec<String>,
     /// The addresses of the members. Those recorded on the disks take precedence over those in the configuration file.
     members: BTreeMap<NodeId, Addresses>,
+    /// The clusters that the cluster has replaced, newest first.
+    ancestors: Vec<ClusterId>,
     /// Voters whose disks are missing.
     missing: NodeSet,
     /// Whether the disks are certain to hold every acknowledged write.
@@ -270,6 +272,8 @@ impl SurvivingDisks {
         let is_complete = recovery.is_complete();
         let mut members = config.options.addresses;
         members.extend(directories.iter().flat_map(|directory| directory.metadata().addresses));
+        let ancestors = directories.iter().map(|disk| disk.metadata().ancestry.ancestors).max_by_key(Vec::len);
+        let ancestors = ancestors.unwrap_or_default();
         let cluster = recovery.cluster().expect("at least one disk was added");
         Ok(Self {
             table_rows: rows,
@@ -280,6 +284,7 @@ impl SurvivingDisks {
             directories_by_member,
             corrupted_directories: corrupted,
             members,
+            ancestors: ancestors.into_iter().map(|(ancestor, _)| ancestor).collect(),
             missing,
             is_complete,
             all_disks_retired,
@@ -395,8 +400,9 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     let origin = (disks.cluster, disks.directories_by_member[0].0);
     let time = state.service().wall_clock_time().filter(|time| time.is_known());
     let head = Head { is_stale: !disks.is_complete, ..file::head_of_state(origin, time, &state) };
+    let head = head.with_family(disks.members.values().filter_map(|member| member.peer.clone()), &disks.ancestors);
     let Head { revision, index, .. } =
-        file::write_with_head(&target, head, &mut state, &history, &|notice| print_notice(notice))?;
+        file::write(&target, head, &mut state, &history, &|notice| print_notice(notice))?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
         true => print_for_user(&target, &report.to_string())?,

@@ -159,6 +159,11 @@ fn takeover_error(global: &Global, data: &Path, error: TakeoverError) -> Command
         TakeoverError::Rejected(TakeoverRejection::NoAddress(_)) => {
             ". Use --config with a configuration file that lists that member".to_owned()
         }
+        TakeoverError::Rejected(TakeoverRejection::RelativeHasLeader(_)) => {
+            ". Let this member join that cluster with an empty data directory. To continue with the data of this \
+             member instead, stop that cluster first"
+                .to_owned()
+        }
         TakeoverError::Rejected(_) => ". Start this member as before, and run `ios doctor`".to_owned(),
         TakeoverError::Tls(_) | TakeoverError::Recovery(_) => String::new(),
     };
@@ -290,7 +295,7 @@ fn print_consequences_of_abandonment() {
          restart the clients, because earlier revisions can no longer be read or watched",
     );
     print_notice(
-        "stop the members of the other cluster now, and give them empty data directories. If that cluster was \
-         resumed too, both clusters keep accepting writes",
+        "stop the members of the other cluster now, and give them empty data directories. If that cluster keeps \
+         serving, or is resumed too, this member may go into quarantine again",
     );
 }

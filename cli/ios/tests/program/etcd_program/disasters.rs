@@ -6,19 +6,19 @@ use iosdb_core::backup::LONG_REVISION_MIN;
 use serde_json::{Value, json};
 use std::{fs, process::Command};
 
-const ALL: [usize; 3] = [0, 1, 2];
+pub(super) const ALL: [usize; 3] = [0, 1, 2];
 const LONG_REVISIONS_LOG_TEXT: &str = "more than 14 digits";
-const FORCE: &str = "--force-new-cluster";
+pub(super) const FORCE: &str = "--force-new-cluster";
 
 impl Hosts {
     /// Starts a cluster of three, and writes once at each member.
-    fn start_cluster(&self) -> [Process; 3] {
+    pub(super) fn start_cluster(&self) -> [Process; 3] {
         let members = ALL.map(|member| self.start(member, &ALL, ""));
         ALL.into_iter().for_each(|member| self.write(member));
         members
     }
 
-    fn revision_of_write(&self, member: usize) -> u64 {
+    pub(super) fn revision_of_write(&self, member: usize) -> u64 {
         let reply = self.call(member, "kv/put", r#"{"key": "YQ=="}"#);
         reply["header"]["revision"].as_str().unwrap().parse().unwrap()
     }
@@ -28,13 +28,13 @@ impl Hosts {
     }
 
     /// Runs a command of `ios` that must succeed.
-    fn run(&self, line: &str) -> String {
+    pub(super) fn run(&self, line: &str) -> String {
         let (code, text) = exit_code_and_output(&mut self.command(line));
         assert_eq!(code, 0, "{line}: {text}");
         text
     }
 
-    fn run_at(&self, member: usize, line: &str) -> String {
+    pub(super) fn run_at(&self, member: usize, line: &str) -> String {
         self.run(&format!("{line} --timeout 20s --endpoints {}:7200 {CLIENT_TLS}", self.hosts[member]))
     }
 
@@ -48,7 +48,7 @@ impl Hosts {
         assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
     }
 
-    fn remove_directory(&self, member: usize) {
+    pub(super) fn remove_directory(&self, member: usize) {
         fs::remove_dir_all(self.path(&format!("m{member}.etcd"))).unwrap();
     }
 
@@ -80,17 +80,20 @@ fn a_bootstrap_a_join_and_a_takeover_reach_members_at_their_second_peer_url() {
 #[test]
 fn a_forced_copy_becomes_a_separate_cluster_or_exits() {
     let hosts = Hosts::new();
-    let [_first, _second, original] = hosts.start_cluster();
+    let [first, second, original] = hosts.start_cluster();
     drop(original);
     hosts.copy_directory(2, 3);
 
     let same_name = format!("{FORCE} --name m2 --data-dir m3.etcd --initial-cluster m2={}", hosts.peer_url(3));
-    let metadata = || fs::read(hosts.path("m3.etcd/member/ios/metadata")).unwrap();
-    let metadata_before = metadata();
     let rejected_copy = hosts.start(3, &[], &same_name);
     hosts.await_log(3, "give it another --name");
     drop(rejected_copy);
-    assert_eq!(metadata(), metadata_before);
+    // A supervisor repeats the command while the original cluster is down.
+    drop((first, second));
+    let repeated = hosts.start(3, &[], &same_name);
+    hosts.await_log(3, "--force-new-cluster is ignored");
+    drop(repeated);
+    let _members = [0, 1].map(|member| hosts.start(member, &ALL, ""));
 
     let _clone = hosts.start(3, &[3], FORCE);
     hosts.await_log(3, "is now a clone");

@@ -1,5 +1,6 @@
 //! Tests the binary when it is started under the name `etcd`, in which case it accepts etcd's flags.
 
+mod decisions;
 mod disasters;
 mod flags;
 

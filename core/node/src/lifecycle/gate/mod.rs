@@ -1,27 +1,30 @@
 //! Decides which connections reach the node, and when another cluster puts the node in quarantine.
 //!
 //! [`Links`](crate::links::Links) exchanges a [`Handshake`] on each connection, and makes it a link only if the
-//! [`Verdict`] on that handshake permits it. The rules for a verdict are in [`verdict`].
+//! [`Verdict`] on that handshake permits it. The rules for a verdict are in [`verdict`] and [`family`].
 //!
 //! The gate only withholds connections, pauses its node, and delays proposals. So no lost, late or false message can
 //! break agreement.
 
+mod family;
 mod verdict;
 
+pub use family::{CONTENTION_TIME, STANDOFF_TIME};
 pub use verdict::{Contact, Verdict};
 
-use super::{JoinedLearner, Metadata, NodeState, Probe, metadata::push_bounded};
+use super::{
+    JoinedLearner, Metadata, NodeState, Probe,
+    metadata::{push_bounded, revision_above},
+};
 use crate::{
     configuration::{Reservation, address::Addresses, membership::Membership, role::ConfiguredRole},
-    ids::{ClusterId, DataDirectoryId, NodeId, Revision},
-    message::{
-        AbandonmentStage, Handshake, HandshakeDetails, MemberState, PeerAddress, Quarantine, Relation, Report,
-        ReportedRole,
-    },
+    ids::{ClusterId, DataDirectoryId, NodeId},
+    message::{Handshake, MemberState, PeerAddress, Quarantine, Relation, RemovedDisk, Report, ReportedRole},
     service::origin::floor_for_revision,
     time::{Nanos, unix_time::UnixTime},
 };
-use alloc::{boxed::Box, collections::BTreeMap, vec, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, vec, vec::Vec};
+use family::{STANDOFF_GAP_MAX, Standoff, has_leader};
 
 const UNLINKED_PEERS_MAX: usize = 8;
 /// A peer without a link is reported for this long after its last connection.
@@ -35,8 +38,12 @@ pub struct Gate {
     pub metadata: Metadata,
     /// Oldest first, and one for each address.
     unlinked_peers: Vec<UnlinkedPeer>,
-    /// The roles of the members at the last observation.
-    roles: BTreeMap<NodeId, ConfiguredRole>,
+    /// The roles and the disks of the members at the last observation.
+    members: BTreeMap<NodeId, (ConfiguredRole, DataDirectoryId)>,
+    /// For each dialed address at which another cluster of the family serves.
+    standoffs: BTreeMap<String, Standoff>,
+    /// A leader whose link is older than the revision floor.
+    uninformed_leader: Option<NodeId>,
 }
 
 /// A process that operators should know about, because it cannot have a link.
@@ -60,7 +67,13 @@ fn addresses_of_learner(node: &impl NodeState, id: NodeId, learner: &JoinedLearn
 
 impl Gate {
     pub fn new(metadata: Metadata) -> Self {
-        Self { metadata, unlinked_peers: Vec::new(), roles: BTreeMap::new() }
+        Self {
+            metadata,
+            unlinked_peers: Vec::new(),
+            members: BTreeMap::new(),
+            standoffs: BTreeMap::new(),
+            uninformed_leader: None,
+        }
     }
 
     /// The first message on a connection that this member has dialed to `peer`.
@@ -76,20 +89,13 @@ impl Gate {
     /// The response to a caller, whether it is admitted or not.
     pub fn respond(&self, node: &impl NodeState, caller: &Handshake) -> Handshake {
         let own = self.handshake(node, &|_, addresses| addresses.shares_peer_with(&caller.addresses));
-        let is_same_cluster = own.cluster == caller.cluster;
-        let details = HandshakeDetails {
-            is_starting: false,
-            extended_successor: self.extended_successor(node),
-            former_peers: if is_same_cluster { self.metadata.former_peers.clone() } else { Vec::new() },
-            abandonments: self.metadata.abandonments.clone(),
-        };
-        Handshake { details: Some(Box::new(details)), ..own }
+        Handshake { details: Some(self.details_for(node, caller)), ..own }
     }
 
     /// A second handshake, which the dialer sends before its `Hello`. A greeting has no details, so the other end would
-    /// otherwise not learn of an abandoned takeover before it counts the dialer's vote.
+    /// otherwise not learn of the revision floor before it counts the dialer's vote.
     pub fn follow_up(&self, node: &impl NodeState, response: &Handshake) -> Option<Handshake> {
-        (!self.metadata.abandonments.is_empty()).then(|| self.respond(node, response))
+        self.metadata.revision_floor().map(|_| self.respond(node, response))
     }
 
     fn handshake(&self, node: &impl NodeState, is_receiver: &dyn Fn(NodeId, &Addresses) -> bool) -> Handshake {
@@ -123,24 +129,24 @@ impl Gate {
         }
     }
 
-    /// The current value of [`HandshakeDetails::extended_successor`].
+    /// The current value of [`HandshakeDetails::extended_successor`](crate::message::HandshakeDetails).
     fn extended_successor(&self, node: &impl NodeState) -> Option<ClusterId> {
         let is_successor = !self.metadata.ancestry.ancestors.is_empty();
-        let has_added_voter = is_successor && node.configuration().spec().voters().len() > 1;
-        node.status().cluster.filter(|_| has_added_voter).or(self.metadata.extended_successor)
+        let has_several_voters = is_successor && node.configuration().spec().voters().len() > 1;
+        node.status().cluster.filter(|_| has_several_voters).or(self.metadata.extended_successor)
     }
 
     /// The addresses to probe, in addition to dialing the members. The result changes with the metadata, and with the
     /// links to learners.
     pub fn probes(&self, node: &impl NodeState) -> Vec<Probe> {
         let members = node.addresses();
+        let mut probes: Vec<Probe> = Vec::new();
         if let Some(Quarantine::TakenOver(_)) = self.metadata.quarantine {
-            // Find out whether the other members have abandoned the takeover.
+            // Find out whether the other members have overruled the winner.
             let others = members.iter().filter(|(id, _)| **id != node.id());
-            return others.flat_map(|(_, addresses)| PeerAddress::all_of(addresses)).map(Probe::frequent).collect();
-        }
-        if self.metadata.quarantine.is_some() || node.quarantine().is_some() {
-            return Vec::new();
+            probes.extend(others.flat_map(|(_, addresses)| PeerAddress::all_of(addresses)).map(Probe::frequent));
+        } else if self.metadata.quarantine.is_some() || node.quarantine().is_some() {
+            return probes;
         }
         // An absent learner may have taken this cluster over.
         let absent_learners = self.metadata.learners.iter().filter(|(id, _)| !node.is_linked(**id));
@@ -155,9 +161,9 @@ impl Gate {
         let former_peers = self.metadata.former_peers.iter().filter(|_| has_cluster_id).cloned().map(Probe::occasional);
 
         let own = self.metadata.addresses.get(&node.id());
-        let mut probes: Vec<Probe> = Vec::new();
-        for probe in learners.chain(left_behind).chain(former_peers) {
+        for mut probe in learners.chain(left_behind).chain(former_peers) {
             let address = &probe.peer.address;
+            probe.is_frequent |= self.does_relative_serve_at(address);
             let is_member = members.values().chain(own).any(|member| member.has_peer_address(address));
             if !is_member && probes.iter().all(|known| known.peer.address != *address) {
                 probes.push(probe);
@@ -166,25 +172,31 @@ impl Gate {
         probes
     }
 
+    fn does_relative_serve_at(&self, address: &str) -> bool {
+        let serves_there = |peer: &UnlinkedPeer| {
+            matches!(peer.relation, Some(Relation::Ancestor | Relation::Rival))
+                && peer.handshake.leader.is_some()
+                && peer.handshake.addresses.has_peer_address(address)
+        };
+        self.standoffs.contains_key(address) || self.unlinked_peers.iter().any(serves_there)
+    }
+
     /// Tracks the node's membership. Call it when the members change, and at least once a second.
     ///
-    /// Returns a link to close: a member with an empty data directory that is rejected repeats its handshake, because
-    /// the other cluster may have bootstrapped meanwhile.
+    /// Returns a link to close, so that its handshake is repeated. That tells the leader of a new revision floor. And a
+    /// member with an empty data directory that is rejected finds out whether the other cluster has bootstrapped.
     pub fn observe(&mut self, node: &impl NodeState, now: UnixTime) -> Option<NodeId> {
         self.unlinked_peers.retain(|peer| now.since(peer.seen_at) < UNLINKED_PEER_MEMORY);
+        self.standoffs.retain(|_, standoff| now.since(standoff.seen_at) <= STANDOFF_GAP_MAX);
         let Report { status, rejection, .. } = node.report();
+        self.metadata.complete_restore(status.cluster);
         // A learner passes through old epochs, and is not among the members.
         if node.votes() && status.cluster.is_some() {
             self.observe_members(node);
             self.observe_learners(&node.membership());
         }
         self.metadata.extended_successor = self.extended_successor(node);
-        // Version 1.0.0-rc.3 has stored a quarantine without this revision.
-        if let Some(Quarantine::TakenOver(other)) = &self.metadata.quarantine
-            && self.metadata.other_cluster_revision == Revision(0)
-        {
-            self.metadata.other_cluster_revision = verdict::revision_above(other, node, now);
-        }
+        self.observe_decisions(node, now);
         let metadata = &mut self.metadata;
         metadata.cluster = status.cluster;
         // Version 1.0.0-rc.3 has stored only the former members.
@@ -195,13 +207,26 @@ impl Gate {
             metadata.former_members.clear();
             metadata.former_roles.clear();
         }
-        for abandonment in &mut metadata.abandonments {
-            if status.revision >= floor_for_revision(abandonment.revision_floor, status.revision) {
-                abandonment.stage = AbandonmentStage::RevisionRaised;
+        let is_empty = status.cluster.is_none() && status.role == ReportedRole::Bootstrapping;
+        self.uninformed_leader.take().or(rejection.filter(|_| is_empty).map(|(peer, _)| peer))
+    }
+
+    fn observe_decisions(&mut self, node: &impl NodeState, now: UnixTime) {
+        let revision = node.status().revision;
+        let Metadata { decisions, defeat, quarantine, .. } = &mut self.metadata;
+        if let (Some(Quarantine::TakenOver(winner)), Some(defeat)) = (quarantine, defeat) {
+            defeat.contends_until.take_if(|until| now >= *until);
+            // Version 1.0.0-rc.3 has stored only the revision at the first contact.
+            if defeat.revision <= winner.revision {
+                defeat.revision = revision_above(winner.revision.max(revision), now);
             }
         }
-        let is_empty = status.cluster.is_none() && status.role == ReportedRole::Bootstrapping;
-        rejection.filter(|_| is_empty).map(|(peer, _)| peer)
+        if decisions.has_pending_overruling()
+            && has_leader(node)
+            && (revision >= floor_for_revision(decisions.revision_floor, revision) || !node.can_raise_revision())
+        {
+            decisions.accept_overrulings();
+        }
     }
 
     fn observe_members(&mut self, node: &impl NodeState) {
@@ -212,6 +237,13 @@ impl Gate {
             metadata.addresses_before_move = None;
         }
         let previous_members = core::mem::replace(&mut metadata.addresses, node.addresses());
+        let voters = node.membership().voters;
+        for (id, (_, disk)) in &self.members {
+            if *disk != DataDirectoryId(0) && voters.values().all(|voter| voter.nonce != *disk) {
+                let peer = previous_members.get(id).and_then(|previous| previous.peer.clone());
+                metadata.decisions.record_removal(RemovedDisk { disk: *disk, peer });
+            }
+        }
         metadata.are_addresses_logged |= node.are_addresses_logged();
         for (id, previous) in previous_members {
             if let Some(current) = metadata.addresses.get_mut(&id) {
@@ -220,7 +252,7 @@ impl Gate {
                 if current.client_urls.is_empty() && current.name == previous.name {
                     current.client_urls = previous.client_urls;
                 }
-            } else if let Some(role) = self.roles.get(&id) {
+            } else if let Some((role, _)) = self.members.get(&id) {
                 push_bounded(&mut metadata.removed_members, (previous, *role), REMOVED_MEMBERS_MAX);
             }
         }
@@ -228,7 +260,7 @@ impl Gate {
         metadata
             .removed_members
             .retain(|(removed, _)| !members.values().any(|member| member.shares_peer_with(removed)));
-        self.roles = members.keys().map(|id| (*id, node.configuration().role(*id))).collect();
+        self.members = voters.iter().map(|(id, voter)| (*id, (node.configuration().role(*id), voter.nonce))).collect();
     }
 
     fn observe_learners(&mut self, membership: &Membership) {
@@ -258,6 +290,8 @@ impl Gate {
     /// Adds what only the gate knows to the node's report.
     pub fn complete_report(&self, report: &mut Report) {
         report.removed_members.clone_from(&self.metadata.removed_members);
+        report.defeat_reason = self.metadata.defeat.and_then(|defeat| defeat.reason);
+        report.ancestors = self.metadata.ancestry.ancestors.iter().map(|(cluster, _)| *cluster).collect();
         for UnlinkedPeer { relation, handshake, .. } in &self.unlinked_peers {
             if let Some(relation) = relation {
                 report.foreign_members.push((*relation, handshake.clone()));

@@ -10,7 +10,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use super::Metadata;
+use super::{Metadata, Probe};
 use crate::{
     configuration::{Configuration, ConfigurationSpec, membership::Addresses},
     ids::NodeId,
@@ -96,6 +96,8 @@ pub enum Step {
     Clone(Metadata, Addresses),
     /// Accept connections for as long as members need to dial, and pass the callers to [`Startup::heard`].
     Listen,
+    /// Like `Listen`, but also respond with this handshake, and dial these addresses.
+    Query(Box<Handshake>, Vec<Probe>),
     Store(Metadata),
     /// Open the node. This is the last step.
     Start,
@@ -138,7 +140,8 @@ impl Startup {
         Self { intent, ..Self::default() }
     }
 
-    /// The result of [`Step::Listen`]: the valid handshakes of callers whose certificates match their addresses.
+    /// The result of [`Step::Listen`] or [`Step::Query`]: the valid handshakes, without those of callers whose
+    /// certificates do not match their addresses.
     pub fn heard(&mut self, callers: Vec<Handshake>) {
         self.callers = Some(callers);
     }
@@ -178,7 +181,9 @@ impl Startup {
         // a copy, and opening its node would make it join the original cluster.
         let has_peers = stored.addresses.len() > 1;
         if self.intent.forces_new_cluster && has_peers && self.intent.has_moved(identity, stored) {
-            return Err(StartRejection::Moved);
+            // The flag is used up, or a supervisor's restart would take over as soon as the peers are down.
+            let metadata = Metadata { was_forced: true, ..stored.clone() };
+            return if stored.was_forced { Err(StartRejection::Moved) } else { Ok(Step::Store(metadata)) };
         }
         let mut metadata = self.intent.recorded_in(state, identity, stored);
         // etcd's flags keep saying "new" after the disk is lost, and may list no member that could object.
@@ -190,6 +195,15 @@ impl Startup {
             let Some(callers) = &self.callers else { return Ok(Step::Listen) };
             let older = callers.iter().find(|caller| metadata.conflicts_with_existing_cluster(caller, identity, now));
             metadata.quarantine = older.map(|caller| Quarantine::ClusterConflict(Box::new(caller.without_details())));
+        }
+        if let Some(identity) = identity.filter(|_| state == DirectoryState::Restored) {
+            let members = self.intent.addresses_of_restored_members(identity.node, &metadata);
+            if let Some(probes) = metadata.prepare_restore_in_place(identity.node, &members) {
+                let Some(responses) = &self.callers else {
+                    return Ok(Step::Query(Box::new(metadata.starting_handshake(identity)), probes));
+                };
+                metadata.check_restore_in_place(identity.node, &members, responses, now);
+            }
         }
         Ok(if metadata == *stored { Step::Start } else { Step::Store(metadata) })
     }
@@ -331,6 +345,18 @@ impl Intent {
         Ok(stored.clone().of_cluster(&configuration, members))
     }
 
+    /// The initial members of a restored cluster. `ios restore` leaves their addresses to the configuration file.
+    fn addresses_of_restored_members(&self, own_id: NodeId, stored: &Metadata) -> BTreeMap<NodeId, Addresses> {
+        let members =
+            Configuration::decode(&stored.genesis).map_or_else(Vec::new, |genesis| genesis.members().to_vec());
+        let addresses_of = |id: &NodeId| {
+            let own = (*id == own_id).then_some(&self.own_addresses);
+            let mut candidates = stored.addresses.get(id).into_iter().chain(own).chain(self.listed_members.get(id));
+            candidates.find(|addresses| addresses.peer.is_some()).cloned().unwrap_or_default()
+        };
+        members.iter().map(|id| (*id, addresses_of(id))).collect()
+    }
+
     /// The stored metadata, with what the next start must know about this one.
     fn recorded_in(&self, state: DirectoryState, identity: Option<&Identity>, stored: &Metadata) -> Metadata {
         let mut metadata = stored.clone();
@@ -362,7 +388,7 @@ impl Intent {
         let may_change_token = !is_bootstrapped && !stored.is_made_from_survivor();
         if may_change_token && token.is_some() && token != stored.ancestry.token.as_ref() {
             metadata.ancestry.token = token.cloned();
-            metadata.quarantine = None;
+            metadata.quarantine.take_if(|reason| matches!(reason, Quarantine::ClusterConflict(_)));
         }
         metadata
     }

@@ -146,21 +146,24 @@ fn force_with_another_name_and_another_address_makes_a_clone() {
 fn force_without_a_name_and_an_address_is_a_takeover() {
     let intent = Intent { has_default_addresses: true, ..forced("default", "localhost") };
     let mut startup = Startup::new(intent);
-    let contents = directory(DirectoryState::Member);
+    let mut contents = directory(DirectoryState::Member);
     assert_eq!(startup.next_step(&contents, NOW), Ok(Step::TakeOver));
     // The takeover was rejected, and the directory may be a copy.
+    let Ok(Step::Store(metadata)) = startup.next_step(&contents, NOW) else { panic!("the flag is not used up") };
+    *metadata_in(&mut contents) = metadata;
     assert_eq!(startup.next_step(&contents, NOW), Err(StartRejection::Moved));
 }
 
 #[test]
-fn a_moved_member_exits_unchanged_if_its_force_has_no_effect() {
+fn a_moved_member_only_uses_up_the_flag_and_exits_if_its_force_has_no_effect() {
     for state in [DirectoryState::Member, DirectoryState::Learner, DirectoryState::Joining] {
         for was_forced in [false, true] {
             let mut contents = directory(state);
             metadata_in(&mut contents).was_forced = was_forced;
-            let before = contents.clone();
+            let mut expected = contents.clone();
+            metadata_in(&mut expected).was_forced = true;
             assert_eq!(run(forced("m1", "elsewhere"), &mut contents), Err(StartRejection::Moved));
-            assert_eq!(contents, before);
+            assert_eq!(contents, expected);
         }
     }
 }

@@ -1,16 +1,21 @@
 //! The oracles for what users need after a disaster. They use only what clients observe, what the operator has done,
 //! and which machines can reach each other. They never ask a member what it believes.
 //!
-//! - After [`CONTACT_TIME`] in contact, a cluster and its successor, or two successors, never both acknowledge writes,
-//!   unless the operator has resumed both. If the operator resumes one of them without stopping the other, the other
-//!   has to learn of that decision first, so the time counts from the decision.
+//! A *family* is a cluster with everything that replaces it. `sim/recovery/` checks the same guarantees exhaustively.
+//!
+//! - After [`CONTACT_TIME`] in contact, two clusters of one family never both acknowledge writes, whoever has been
+//!   resumed or removed. The time counts from the operator's latest decision. It is longer if only one of the two knows
+//!   an address of the other.
+//! - A member does not yield to a cluster against which it was resumed, or to a successor of that cluster, unless the
+//!   operator has decided the other way too, or has left that cluster serving.
 //! - A copy of a data directory that is forced to start elsewhere never joins its original, and a cluster yields only
-//!   to one that is related to it by a takeover.
+//!   to one of its family.
 //! - A healthy quorum acknowledges a write within [`SERVICE_TIME`].
 //! - A takeover loses no acknowledged write while a quorum of the cluster is running and reachable, because the
 //!   operator has accepted only the loss of members that are gone.
 //! - After the operator has abandoned a cluster, revisions, which are the fencing tokens, stay above those of that
-//!   cluster. Its watches cannot resume without an error.
+//!   cluster. Its watches cannot resume without an error. A cluster that keeps serving in contact with another one of
+//!   its family gets above that one's revisions too.
 
 use super::{machine_at, rules::keys_of, startup::Stage};
 use crate::{coverage::CoveragePoint, oracle::Oracle, system_under_test::AnyService, world::World};
@@ -22,10 +27,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How long two clusters may both acknowledge writes while they can reach each other.
 const CONTACT_TIME: Nanos = Nanos::secs(13);
+/// The same, if the cluster that should yield cannot be told, so that the other one has to.
+const ONE_SIDED_CONTACT_TIME: Nanos = Nanos::secs(27);
 /// How long two machines must have had a link before each is expected to remember the other's address.
 const ACQUAINTANCE_TIME: Nanos = Nanos::secs(3);
 /// Two writes this close together count as simultaneous. Each leader writes once a second.
 const OVERLAP_TIME: Nanos = Nanos::secs(2);
+/// A cluster yields to one that keeps serving only after it has acknowledged at least this many writes beside it.
+const SHARED_WRITES_MIN: usize = 6;
 /// How long a healthy quorum may take to acknowledge a write. A half-open connection alone takes 5 s to time out.
 const SERVICE_TIME: Nanos = Nanos::secs(12);
 /// How long a quorum must have been running when a takeover is decided. That is nearly all of the takeover's query.
@@ -38,11 +47,13 @@ pub(super) struct Lineage {
     abandonments: Vec<AbandonedCluster>,
     /// When the operator last removed or moved the member on each machine.
     removed_at: BTreeMap<NodeId, Time>,
+    /// The disks that each cluster has removed or replaced.
+    removed_disks: BTreeSet<(ClusterId, DataDirectoryId)>,
 }
 
 #[derive(Default)]
 struct ClusterFacts {
-    /// The clusters that it has taken over.
+    /// The clusters that it has replaced.
     ancestors: BTreeSet<ClusterId>,
     last_write: Option<LastWrite>,
 }
@@ -55,12 +66,17 @@ struct LastWrite {
     disks: BTreeMap<NodeId, DataDirectoryId>,
     /// The clusters that every quorum had been in contact with for [`CONTACT_TIME`].
     in_contact_with: BTreeSet<ClusterId>,
+    /// The same for [`ONE_SIDED_CONTACT_TIME`].
+    in_long_contact_with: BTreeSet<ClusterId>,
+    /// Since when it has been acknowledging writes without a pause.
+    serves_since: Time,
 }
 
 struct AbandonedCluster {
     cluster: Option<ClusterId>,
     /// The highest revision that it had acknowledged.
     revision: Revision,
+    /// `None` for a restored cluster that has not begun yet.
     in_favor_of: Option<ClusterId>,
     /// The data directory that the operator has resumed.
     resumed_disk: DataDirectoryId,
@@ -85,6 +101,8 @@ pub(super) struct DirectoryContacts {
 pub(super) struct ProcessContacts {
     /// The cluster of the directory, if the process was forced to start at another address.
     copy_of: Option<ClusterId>,
+    /// The voters in the node's configuration.
+    voter_disks: BTreeSet<(ClusterId, DataDirectoryId)>,
     linked_since: BTreeMap<NodeId, Time>,
     /// For each process of another cluster that runs at the address of a fellow, as its machine and incarnation.
     reachable_since: BTreeMap<(NodeId, u32, ClusterId), Time>,
@@ -92,6 +110,7 @@ pub(super) struct ProcessContacts {
     healthy_since: Option<(Vec<(NodeId, u32)>, Time)>,
     /// While a quorum of the cluster that this process wants to take over is running and reachable.
     quorum_runs_since: Option<Time>,
+    quarantined_since: Option<Time>,
 }
 
 /// Keeps the start time of each condition that still holds, and adds the new ones.
@@ -116,21 +135,17 @@ impl Lineage {
         first != second && !with_ancestors(first).is_disjoint(&with_ancestors(second))
     }
 
-    /// Whether the operator has decided against `loser`, in favor of `winner` or of a cluster that it has taken over.
+    /// Whether the operator has decided against `loser` or one of its ancestors, in favor of `winner` or one of its.
     fn has_abandoned(&self, winner: ClusterId, loser: ClusterId) -> bool {
         self.last_abandoned_at(winner, loser).is_some()
     }
 
-    /// Whether that decision is so recent that `loser` may not have learned of it yet.
-    fn has_just_abandoned(&self, winner: ClusterId, loser: ClusterId, now: Time) -> bool {
-        self.last_abandoned_at(winner, loser).is_some_and(|decided_at| now.since(decided_at) < CONTACT_TIME)
-    }
-
     fn last_abandoned_at(&self, winner: ClusterId, loser: ClusterId) -> Option<Time> {
         let is_winner = |favored: ClusterId| favored == winner || self.descends_from(winner, favored);
+        let is_loser = |abandoned: ClusterId| abandoned == loser || self.descends_from(loser, abandoned);
         self.abandonments
             .iter()
-            .filter(|known| known.cluster == Some(loser) && known.in_favor_of.is_some_and(is_winner))
+            .filter(|known| known.cluster.is_some_and(is_loser) && known.in_favor_of.is_none_or(is_winner))
             .map(|known| known.resumed_at)
             .max()
     }
@@ -178,6 +193,14 @@ impl World {
         self.fleet.lineage.clusters.entry(cluster).or_default().ancestors.extend(ancestors);
     }
 
+    /// Notes which disks have left the configuration of the node on this machine.
+    pub(super) fn record_voters(&mut self, machine_id: NodeId) {
+        let Some((node, cluster)) = self.node_at(machine_id).zip(self.cluster_at(machine_id)) else { return };
+        let current: BTreeSet<_> = node.membership().voters.values().map(|voter| (cluster, voter.nonce)).collect();
+        let previous = std::mem::replace(&mut self.driver(machine_id).contacts.voter_disks, current.clone());
+        self.fleet.lineage.removed_disks.extend(previous.difference(&current));
+    }
+
     pub(super) fn record_removals(&mut self, leader: NodeId, edit: &Edit) {
         let now = self.now();
         let voters = self.node_at(leader).expect("a leader runs").membership().voters;
@@ -197,27 +220,76 @@ impl World {
             resumed_at: self.now(),
         };
         self.fleet.lineage.abandonments.push(abandonment);
+        self.directory(machine_id).history.has_followed_since_resume = false;
     }
 
-    pub(super) fn is_abandoned(&self, cluster: Option<ClusterId>) -> bool {
-        self.fleet.lineage.abandonments.iter().any(|abandonment| abandonment.cluster == cluster)
+    /// Whether the operator has decided against `other`, in favor of `cluster`.
+    pub(super) fn has_abandoned(&self, cluster: Option<ClusterId>, other: Option<ClusterId>) -> bool {
+        cluster.zip(other).is_some_and(|(cluster, other)| self.fleet.lineage.has_abandoned(cluster, other))
+    }
+
+    pub(super) fn are_related(&self, cluster: Option<ClusterId>, other: Option<ClusterId>) -> bool {
+        cluster.zip(other).is_some_and(|(cluster, other)| self.fleet.lineage.are_related(cluster, other))
+    }
+
+    /// Whether the operator has resumed this directory, and no quorum has acknowledged a write since.
+    pub(super) fn has_pending_resume(&self, machine_id: NodeId, cluster: ClusterId) -> bool {
+        let lineage = &self.fleet.lineage;
+        let last_write_at = lineage.last_write(cluster).map_or(Time::ZERO, |write| write.acknowledged_at);
+        let is_pending = |known: &AbandonedCluster| {
+            known.resumed_disk == self.directory_id_at(machine_id) && known.resumed_at > last_write_at
+        };
+        lineage.abandonments.iter().any(is_pending) && !self.directory_history(machine_id).has_followed_since_resume
     }
 
     // ---- Causes of quarantines and exits.
 
-    /// Whether `cluster` may go into quarantine because of `other`. A successor never yields to the cluster that it has
-    /// taken over, unless the operator has abandoned it.
-    pub(super) fn has_cause_to_yield(&mut self, cluster: Option<ClusterId>, other: Option<ClusterId>) -> bool {
-        let (Some(cluster), Some(other)) = (cluster, other) else { return false };
+    /// Whether the member on this machine may go into quarantine because of the cluster `other`.
+    pub(super) fn has_cause_to_yield(&mut self, machine_id: NodeId, other: Option<ClusterId>) -> bool {
+        let Some(other) = other else { return false };
         // The other member may have sent its handshake before it has reported its bootstrap.
         self.machine_ids().for_each(|machine_id| self.record_cluster(machine_id));
         let lineage = &self.fleet.lineage;
+        let Some(cluster) = self.cluster_at(machine_id) else {
+            self.outcome.coverage.insert(CoveragePoint::RestoreMeetsLeader);
+            let mut ancestors = self.directory_history(machine_id).ancestors.iter();
+            return ancestors.any(|(ancestor, _)| *ancestor == other || lineage.are_related(*ancestor, other));
+        };
         let is_successor = lineage.descends_from(cluster, other);
-        let has_cause = lineage.are_related(cluster, other) && (!is_successor || lineage.has_abandoned(other, cluster));
+        let is_resumed = lineage.abandonments.iter().any(|known| {
+            let is_against = |abandoned| {
+                abandoned == other
+                    || lineage.descends_from(other, abandoned) && !lineage.descends_from(cluster, abandoned)
+            };
+            known.resumed_disk == self.directory_id_at(machine_id) && known.cluster.is_some_and(is_against)
+        });
+        let is_expected_to_win = is_successor || is_resumed && !self.has_copy(Some(cluster));
+        let has_lost = || {
+            lineage.has_abandoned(other, cluster)
+                || self.has_served_beside(cluster, other)
+                || self.has_lost_survivor(machine_id)
+        };
+        let has_cause = lineage.are_related(cluster, other) && (!is_expected_to_win || has_lost());
         if has_cause && !is_successor && !lineage.descends_from(other, cluster) {
             self.outcome.coverage.insert(CoveragePoint::SuccessorsMeet);
         }
         has_cause
+    }
+
+    /// Whether the two clusters have acknowledged writes side by side for several seconds, so that one has to stop.
+    fn has_served_beside(&self, cluster: ClusterId, other: ClusterId) -> bool {
+        let writes = &self.fleet.ground_truth.writes;
+        let times_of = |cluster| {
+            writes.iter().filter(move |write| write.cluster == Some(cluster)).map(|write| write.acknowledged_at)
+        };
+        let is_shared = |time: &Time| times_of(other).any(|at| at.since(*time).max(time.since(at)) <= OVERLAP_TIME);
+        times_of(cluster).filter(is_shared).count() >= SHARED_WRITES_MIN
+    }
+
+    /// Whether this directory's cluster comes from a takeover on a disk that the old cluster no longer lists.
+    fn has_lost_survivor(&self, machine_id: NodeId) -> bool {
+        let mut takeovers = self.directory_history(machine_id).ancestors.iter();
+        takeovers.any(|takeover| self.fleet.lineage.removed_disks.contains(takeover))
     }
 
     pub(super) fn check_exit_after_move(&mut self, machine_id: NodeId) {
@@ -233,6 +305,9 @@ impl World {
         self.track_running_quorum(machine_id);
         let Some(cluster) = self.cluster_at(machine_id) else { return };
         self.track_contacts(machine_id, cluster);
+        if self.node_at(machine_id).is_some_and(|node| node.leader().is_some()) {
+            self.directory(machine_id).history.has_followed_since_resume = true;
+        }
         self.check_service(machine_id, cluster);
         let has_link = self.links_at(machine_id).is_some_and(|links| !links.linked_peers().is_empty());
         let has_joined_original = self.driver(machine_id).contacts.copy_of == Some(cluster) && has_link;
@@ -270,7 +345,9 @@ impl World {
                 linked.push(other);
             }
         }
+        let is_quarantined = self.active_node(machine_id).is_none();
         let contacts = &mut self.driver(machine_id).contacts;
+        contacts.quarantined_since = is_quarantined.then(|| contacts.quarantined_since.unwrap_or(now));
         continue_periods(&mut contacts.linked_since, linked, now);
         continue_periods(&mut contacts.reachable_since, reachable, now);
         let acquainted = contacts.linked_since.iter().filter(|(_, since)| now.since(**since) >= ACQUAINTANCE_TIME);
@@ -371,11 +448,23 @@ impl World {
         let node = self.node_at(machine_id).expect("it has acknowledged the write");
         let configuration = node.configuration().clone();
         let disks = node.membership().voters.into_iter().map(|(id, voter)| (id, voter.nonce)).collect();
-        let others = self.fleet.lineage.clusters.keys().copied();
-        let in_contact_with =
-            others.filter(|other| self.is_every_quorum_in_contact(cluster, &configuration, *other)).collect();
-        let write =
-            LastWrite { acknowledged_at: self.now(), epoch: node.epoch(), configuration, disks, in_contact_with };
+        let now = self.now();
+        let lineage = &self.fleet.lineage;
+        let in_contact_for = |time| {
+            let others = lineage.clusters.keys().copied();
+            others.filter(|other| self.is_every_quorum_in_contact(cluster, &configuration, *other, time)).collect()
+        };
+        let previous = lineage.last_write(cluster).filter(|write| now.since(write.acknowledged_at) <= OVERLAP_TIME);
+        let write = LastWrite {
+            acknowledged_at: now,
+            epoch: node.epoch(),
+            disks,
+            in_contact_with: in_contact_for(CONTACT_TIME),
+            in_long_contact_with: in_contact_for(ONE_SIDED_CONTACT_TIME),
+            serves_since: previous.map_or(now, |write| write.serves_since),
+            configuration,
+        };
+        self.check_revision_after_contact(machine_id, cluster, &write, revision);
         self.fleet.lineage.clusters.entry(cluster).or_default().last_write = Some(write);
 
         let lineage = &self.fleet.lineage;
@@ -388,14 +477,20 @@ impl World {
         });
     }
 
-    /// Whether the running members of `cluster` that have had no lasting contact with `other` form no quorum.
-    fn is_every_quorum_in_contact(&self, cluster: ClusterId, configuration: &Configuration, other: ClusterId) -> bool {
+    /// Whether the running members of `cluster` that have not been in contact with `other` for `time` form no quorum.
+    fn is_every_quorum_in_contact(
+        &self,
+        cluster: ClusterId,
+        configuration: &Configuration,
+        other: ClusterId,
+        time: Nanos,
+    ) -> bool {
         let now = self.now();
         let mut out_of_contact = NodeSet::EMPTY;
         for machine_id in self.machine_ids().filter(|machine_id| self.cluster_at(*machine_id) == Some(cluster)) {
             let contacts = &self.machine(machine_id).driver.as_ref().expect("its node is open").contacts;
             let mut periods = contacts.reachable_since.iter().filter(|((.., reached), _)| *reached == other);
-            if !periods.any(|(_, since)| now.since(*since) >= CONTACT_TIME) {
+            if !periods.any(|(_, since)| now.since(*since) >= time) {
                 out_of_contact.insert(self.node_at(machine_id).expect("it has a cluster").id());
             }
         }
@@ -406,23 +501,58 @@ impl World {
 
     /// Whether `cluster`, which has just acknowledged a write, and `other` both serve although they are in contact.
     fn do_both_serve(&self, cluster: ClusterId, other: ClusterId) -> bool {
+        let now = self.now();
         let lineage = &self.fleet.lineage;
         let (Some(own_write), Some(other_write)) = (lineage.last_write(cluster), lineage.last_write(other)) else {
             return false;
         };
-        if !lineage.are_related(cluster, other)
-            || self.now().since(other_write.acknowledged_at) > OVERLAP_TIME
-            || lineage.has_abandoned(cluster, other) && lineage.has_abandoned(other, cluster)
-            || lineage.has_just_abandoned(cluster, other, self.now())
-            || lineage.has_just_abandoned(other, cluster, self.now())
-        {
+        let decided_at = lineage.last_abandoned_at(cluster, other).max(lineage.last_abandoned_at(other, cluster));
+        let is_decided_for = |time| decided_at.is_none_or(|decided_at| now.since(decided_at) >= time);
+        if !lineage.are_related(cluster, other) || now.since(other_write.acknowledged_at) > OVERLAP_TIME {
             return false;
         }
         // A cluster cannot act on a contact that only the other side has. Between a cluster and its successor, the old
         // cluster must act. In all other cases either side may have to, so both need the contact.
-        let has_contact = own_write.in_contact_with.contains(&other);
-        let is_old_cluster = lineage.descends_from(other, cluster) && !lineage.has_abandoned(cluster, other);
-        has_contact && (is_old_cluster || other_write.in_contact_with.contains(&cluster))
+        let is_old_cluster = lineage.descends_from(other, cluster)
+            && !lineage.has_abandoned(cluster, other)
+            && lineage.removed_disks.iter().all(|(removed_from, _)| *removed_from != cluster);
+        let can_settle = own_write.in_contact_with.contains(&other)
+            && (is_old_cluster || other_write.in_contact_with.contains(&cluster))
+            && is_decided_for(CONTACT_TIME);
+        let must_give_way = own_write.in_long_contact_with.contains(&other)
+            && now.since(own_write.serves_since.max(other_write.serves_since)) >= ONE_SIDED_CONTACT_TIME
+            && is_decided_for(ONE_SIDED_CONTACT_TIME);
+        can_settle || must_give_way
+    }
+
+    /// Checks that `revision` is above the revisions that the members of related clusters in contact have had all along.
+    fn check_revision_after_contact(
+        &mut self,
+        machine_id: NodeId,
+        cluster: ClusterId,
+        write: &LastWrite,
+        revision: Revision,
+    ) {
+        let now = self.now();
+        let contacts = &self.machine(machine_id).driver.as_ref().expect("it has acknowledged the write").contacts;
+        let lasting = contacts.reachable_since.iter().filter(|((.., other), since)| {
+            now.since(**since) >= CONTACT_TIME
+                && self.fleet.lineage.are_related(cluster, *other)
+                && write.in_contact_with.contains(other)
+        });
+        // A member in quarantine keeps its revision.
+        let stopped = lasting.filter_map(|((other, incarnation, _), _)| {
+            let quarantined_since = self.machine(*other).driver.as_ref()?.contacts.quarantined_since?;
+            let has_lasted =
+                *incarnation == self.incarnation_of(*other) && now.since(quarantined_since) >= CONTACT_TIME;
+            self.node_at(*other).filter(|_| has_lasted).map(|node| node.status().revision)
+        });
+        let Some(highest) = stopped.max() else { return };
+        self.require(Oracle::Lifecycle, revision > highest, || {
+            format!(
+                "{machine_id} issues the fencing token {revision}, in contact with a cluster that has had {highest}"
+            )
+        });
     }
 
     /// The highest revision of the clusters that were abandoned by resuming the directory on this machine.

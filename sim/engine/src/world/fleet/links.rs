@@ -188,6 +188,7 @@ impl World {
         if previous_epoch == epoch && !is_due {
             return;
         }
+        self.record_voters(machine_id);
         let unix_time = self.unix_time();
         if let Some(peer) = self.with_gate(machine_id, |gate, node| gate.observe(node, unix_time)).flatten() {
             self.step_links(machine_id, LinkInput::Disconnect { peer });

@@ -59,9 +59,9 @@ use crate::{
     system_under_test::AnyService,
 };
 use iosdb_core::{
-    Addresses, ConnectionId, DataDirectoryId, Epoch, Nanos, Node, NodeId, NodeSet, UnixTime,
+    Addresses, ClusterId, ConnectionId, DataDirectoryId, Epoch, Nanos, Node, NodeId, NodeSet, UnixTime,
     journal::Recovered,
-    lifecycle::{Gate, Metadata},
+    lifecycle::{BackupOrigin, Gate, Metadata},
     links::LinkInput,
     message::Body,
     recover::identity_in,
@@ -80,7 +80,7 @@ const STEP_TIME: Nanos = Nanos::millis(20);
 pub(super) struct Fleet {
     machines: Vec<Machine>,
     sockets: Vec<sockets::Socket>,
-    backup: Option<service::Machine<AnyService>>,
+    backup: Option<Backup>,
     ground_truth: rules::GroundTruth,
     lineage: guarantees::Lineage,
     ghosts: seats::ClusterGhosts,
@@ -91,6 +91,15 @@ pub(super) struct Fleet {
     /// Whether any directory has been formatted in order to join a running cluster.
     has_joiners: bool,
     probe_count: u64,
+}
+
+/// The result of `ios backup`.
+#[derive(Clone)]
+struct Backup {
+    state: service::Machine<AnyService>,
+    origin: BackupOrigin,
+    /// For the oracles: its cluster, and those that this has replaced.
+    lineage: Vec<ClusterId>,
 }
 
 /// The state of a machine, apart from its [`Process`](super::process::Process), which holds the node and the journal.
@@ -118,7 +127,7 @@ struct MachineImage {
 #[derive(Clone, Default)]
 struct DataDirectory {
     metadata: Option<Metadata>,
-    backup: Option<service::Machine<AnyService>>,
+    backup: Option<Backup>,
     history: rules::DirectoryHistory,
     contacts: guarantees::DirectoryContacts,
     origin: seats::DirectoryOrigin,
@@ -242,7 +251,7 @@ impl World {
             Action::WipeDisk(_) => self.wipe_directory(machine_id),
             Action::LoseNetwork(_) => self.lose_first_network(machine_id),
             Action::SaveBackup(_) => {
-                self.fleet.backup = self.open_survivor(machine_id).map(|survivor| survivor.into_successor().1);
+                self.fleet.backup = self.take_backup(machine_id);
                 return Some(self.fleet.backup.is_some());
             }
             Action::UnpackBackup(_) if self.fleet.backup.is_none() => return Some(false),
@@ -264,6 +273,16 @@ impl World {
             _ => return None,
         }
         Some(true)
+    }
+
+    fn take_backup(&mut self, machine_id: NodeId) -> Option<Backup> {
+        let survivor = self.open_survivor(machine_id)?;
+        let peers = survivor.members().values().filter_map(|member| member.peer.clone()).collect();
+        let ancestors = self.directory_history(machine_id).ancestors.iter().map(|(ancestor, _)| *ancestor);
+        let lineage = ancestors.chain(survivor.handshake.cluster).collect();
+        let (_, state, metadata) = survivor.into_successor();
+        let clusters = metadata.ancestry.ancestors.iter().map(|(cluster, _)| *cluster).collect();
+        Some(Backup { state, origin: BackupOrigin { clusters, peers }, lineage })
     }
 
     fn take_image(&self, machine_id: NodeId) -> (MachineImage, SimDisk) {

@@ -21,7 +21,7 @@ use crate::{
 use iosdb_core::{
     ClusterId, ConfiguredRole, Edit, Nanos, NodeId, NodeSet, Reservation, Time, View,
     diagnosis::{LastResort, Problem, Step, newest_report},
-    message::{LinkRejection, Quarantine, Report, ReportedRole},
+    message::{LinkRejection, Quarantine, Relation, Report, ReportedRole},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -309,8 +309,8 @@ impl World {
             let machine_id = poll.subject_of(problem).map(|machine| machine.id);
             problem.remedy.last_resorts.iter().any(|last_resort| match (last_resort, machine_id) {
                 (LastResort::Resume, Some(machine_id)) => self.resume_cluster(operator, poll, &problems, machine_id),
-                (LastResort::ContinueRecovery, Some(machine_id)) => self.take_over(operator, machine_id),
-                (LastResort::TakeOver { survivor }, _) => self.take_over(operator, poll.machines[*survivor].id),
+                (LastResort::ContinueRecovery, Some(machine_id)) => self.take_over(operator, poll, machine_id),
+                (LastResort::TakeOver { survivor }, _) => self.take_over(operator, poll, poll.machines[*survivor].id),
                 // Combining disks is not simulated here. A takeover on the best of them forms the same kind of cluster.
                 (
                     LastResort::ChooseFork
@@ -319,7 +319,7 @@ impl World {
                     | LastResort::RebuildUnfinishedCluster,
                     _,
                 ) => match most_recent_member(poll) {
-                    Some(machine_id) => self.take_over(operator, machine_id),
+                    Some(machine_id) => self.take_over(operator, poll, machine_id),
                     None => self.start_over_once(operator),
                 },
                 (LastResort::StartOver | LastResort::RestoreBackup, _) => self.start_over_once(operator),
@@ -328,9 +328,16 @@ impl World {
         })
     }
 
-    fn take_over(&mut self, operator: &mut Operator, machine_id: NodeId) -> bool {
+    fn take_over(&mut self, operator: &mut Operator, poll: &Poll, machine_id: NodeId) -> bool {
         let is_first = operator.applied.insert(("take over", machine_id, self.cluster_of_directory(machine_id)));
         if is_first {
+            // The member's own remedy is to stop a related cluster that serves, and the takeover insists on that.
+            let foreign_members = poll.report_of(machine_id).into_iter().flat_map(|report| &report.foreign_members);
+            for (relation, other) in foreign_members {
+                if matches!(relation, Relation::Ancestor | Relation::Rival) && other.leader.is_some() {
+                    self.stop_abandoned_cluster(operator, other.cluster);
+                }
+            }
             self.trace_operator(format!("finds no leader, and takes over on {machine_id}"));
             self.run_takeover_command(machine_id);
         }

@@ -4,8 +4,8 @@
 //! - A linearizable read sees all writes that its cluster has acknowledged or started with. If a disk of the cluster
 //!   was copied, the read sees at least the writes that its leader has acknowledged. No member drops a write that it
 //!   has executed, not even in a takeover.
-//! - A takeover that loses a write has warned about the loss. A takeover does not happen while a leader or another
-//!   takeover of the same cluster is reachable.
+//! - A takeover that loses a write of its cluster, or that completes a resume, has warned about the loss. A takeover
+//!   does not happen while a leader of the family, or another takeover of the same cluster, is reachable.
 //! - Each quarantine has a cause, and lasts until it is lifted. A node in quarantine sends nothing and serves no data.
 //! - A member of a cluster that was taken over stops once it reaches the successor cluster. A member that was
 //!   bootstrapped on an empty disk stops once it is reached by the older cluster in which that machine had a vote.
@@ -56,6 +56,7 @@ pub(super) struct DirectoryHistory {
     held_keys: Keys,
     pub is_retired: bool,
     pub was_forced: bool,
+    pub has_followed_since_resume: bool,
 }
 
 /// What the oracles remember of a process.
@@ -200,6 +201,9 @@ impl World {
         self.require(Oracle::Lifecycle, is_loss_accounted_for, || {
             format!("the takeover of {machine_id} loses a write without a warning")
         });
+        self.require(Oracle::Lifecycle, warns || !self.has_pending_resume(machine_id, cluster), || {
+            format!("the takeover of {machine_id} gives up another cluster without a warning")
+        });
         let keeps_own_writes = self.directory_history(machine_id).held_keys.is_subset(&keys);
         self.require(Oracle::Lifecycle, keeps_own_writes, || {
             format!("the takeover of {machine_id} loses a write that its disk held")
@@ -227,7 +231,7 @@ impl World {
                     self.directory_history(machine_id).began_empty && other.cluster != cluster && has_token,
                 )
             }
-            Quarantine::TakenOver(other) => (Oracle::Lifecycle, self.has_cause_to_yield(cluster, other.cluster)),
+            Quarantine::TakenOver(other) => (Oracle::Lifecycle, self.has_cause_to_yield(machine_id, other.cluster)),
         };
         self.require(oracle, has_cause, || format!("{machine_id} is in quarantine without a cause: {reason}"));
     }
@@ -343,12 +347,15 @@ impl World {
         let stage_at = |machine_id| self.machine(machine_id).driver.as_ref().map(|driver| &driver.start.stage);
         if let Stage::Requesting(survivor) = stage_at(machine_id)? {
             let is_queried = survivor.probes().iter().any(|probe| probe.peer.address == other.to_string());
-            let cluster = match stage_at(other)? {
-                Stage::Requesting(rival) => rival.handshake.cluster,
-                _ => self.processes[usize::from(other.0)].led_view.and(self.cluster_at(other)),
+            let own_cluster = survivor.handshake.cluster;
+            let is_rival = match stage_at(other)? {
+                Stage::Requesting(rival) => rival.handshake.cluster == own_cluster,
+                _ => {
+                    let led = self.processes[usize::from(other.0)].led_view.and(self.cluster_at(other));
+                    led == own_cluster || self.are_related(led, own_cluster)
+                }
             };
-            let objects =
-                is_queried && cluster == survivor.handshake.cluster && !self.has_broken_socket(machine_id, other);
+            let objects = is_queried && is_rival && !self.has_broken_socket(machine_id, other);
             return objects.then_some("leads or takes over");
         }
         let own_cluster = self.cluster_at(machine_id);
@@ -360,7 +367,7 @@ impl World {
         if own_cluster
             .zip(self.dialed_voter(machine_id, other))
             .is_some_and(|ancestor| self.directory_history(other).ancestors.contains(&ancestor))
-            && !self.is_abandoned(other_status.cluster)
+            && !self.has_abandoned(own_cluster, other_status.cluster)
         {
             return Some("has taken its cluster over");
         }

@@ -1,7 +1,7 @@
 //! What a process does before its node opens. Each step changes the directory atomically, and takes time.
 
 use super::{
-    DataDirectory, Driver, FleetStep, STEP_TIME, TICK, addresses_of, rules::DirectoryHistory, seats::Provenance,
+    Backup, DataDirectory, Driver, FleetStep, STEP_TIME, TICK, addresses_of, rules::DirectoryHistory, seats::Provenance,
 };
 use crate::{
     choice::Stream,
@@ -150,6 +150,7 @@ impl World {
             Err(rejection) => {
                 if rejection == StartRejection::Moved {
                     self.check_exit_after_move(machine_id);
+                    self.directory(machine_id).history.was_forced = true;
                 }
                 return self.reject_start(machine_id, format!("its directory {rejection}"));
             }
@@ -183,6 +184,11 @@ impl World {
             }
             Ok(Step::Listen) => {
                 self.open_port_without_node(machine_id, None, Vec::new());
+                self.driver(machine_id).start.stage = Stage::Listening;
+                delay = LISTENING_TIME;
+            }
+            Ok(Step::Query(own, probes)) => {
+                self.open_port_without_node(machine_id, Some(*own), probes);
                 self.driver(machine_id).start.stage = Stage::Listening;
                 delay = LISTENING_TIME;
             }
@@ -253,13 +259,20 @@ impl World {
         }
         let genesis = Configuration::new(spec).expect("a majority suits any members");
         let backup = self.directory(machine_id).backup.take();
-        let history = self.initial_directory_history(backup.as_ref());
+        let mut history = self.initial_directory_history(backup.as_ref().map(|backup| &backup.state));
         let contents = backup.as_ref().map_or("no data", |_| "a backup");
+        let mut metadata = metadata.of_cluster(&genesis, addresses);
         let actions = match backup {
-            Some(state) => self.restoration_actions(machine_id, id, &genesis, state),
+            Some(Backup { state, origin, lineage }) => {
+                if machines.iter().any(|machine| origin.peers.contains(&machine.to_string())) {
+                    history.ancestors = lineage.into_iter().map(|cluster| (cluster, DataDirectoryId(0))).collect();
+                }
+                metadata = metadata.of_backup(origin);
+                self.restoration_actions(machine_id, id, &genesis, state)
+            }
             None => journal::format(id, DataDirectoryId(self.generate_nonce(machine_id)), &genesis),
         };
-        self.install_data_directory(machine_id, actions, metadata.of_cluster(&genesis, addresses), history);
+        self.install_data_directory(machine_id, actions, metadata, history);
         self.trace_machine(machine_id, "new disk", || {
             format!("installs a disk with {contents}, as member {} of {machines}", id.0)
         });
@@ -362,7 +375,7 @@ impl World {
     }
 
     fn decide_takeover(&mut self, machine_id: NodeId, survivor: Box<Survivor<AnyService>>, handshakes: &[Handshake]) {
-        if let Err(rejection) = survivor.check(handshakes, survivor.missing) {
+        if let Err(rejection) = survivor.check(handshakes, Some(survivor.missing.unwrap_or_default())) {
             self.outcome.coverage.insert(CoveragePoint::TakeoverRefused);
             if matches!(rejection, TakeoverRejection::Starting { .. }) {
                 self.outcome.coverage.insert(CoveragePoint::TakeoverWaitsForStart);

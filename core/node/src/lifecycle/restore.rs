@@ -1,0 +1,118 @@
+//! Decides whether a restored cluster replaces the cluster of its backup.
+//!
+//! It does if one of its members has an address of that cluster. It then becomes a successor, like the result of a
+//! takeover. At other addresses it is a drill or a new installation, and never contacts or stops the original.
+//!
+//! A takeover is rejected while the old cluster has a leader. A restore cannot be, because its tools work offline, and
+//! operators may switch one machine at a time. So each member checks at its start instead. The check counts only if all
+//! other restored members respond, which is the case for the member that starts last.
+
+use super::{
+    Metadata, Probe,
+    decisions::{Claim, Descent, precedence_of},
+    metadata::revision_above,
+};
+use crate::{
+    configuration::address::Addresses,
+    ids::{ClusterId, DataDirectoryId, NodeId},
+    message::{Ancestry, Defeat, DefeatReason, Handshake, MemberState, PeerAddress, Stage},
+    time::unix_time::UnixTime,
+};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
+
+/// What a backup says about the cluster from which it was taken.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupOrigin {
+    /// That cluster, followed by those that it has replaced.
+    pub clusters: Vec<ClusterId>,
+    /// The peer addresses of its members.
+    pub peers: Vec<String>,
+}
+
+impl Metadata {
+    /// Completes the metadata of a disk that is restored from a backup.
+    #[must_use]
+    pub fn of_backup(mut self, origin: BackupOrigin) -> Self {
+        self.restored_from = origin.clusters;
+        for address in origin.peers {
+            self.record_former_peer(PeerAddress { address, is_https: None });
+        }
+        self
+    }
+
+    /// Forgets the backup's cluster unless the restored `members` have one of its addresses. Returns the addresses to
+    /// query, if a member of that cluster may still be running.
+    pub(super) fn prepare_restore_in_place(
+        &mut self,
+        own_id: NodeId,
+        members: &BTreeMap<NodeId, Addresses>,
+    ) -> Option<Vec<Probe>> {
+        let is_reused = |peer: &PeerAddress| members.values().any(|member| member.has_peer_address(&peer.address));
+        if !self.former_peers.iter().any(is_reused) {
+            self.restored_from.clear();
+            self.former_peers.clear();
+        }
+        // A backup does not say whether its cluster has used TLS, so it is dialed like this one.
+        let is_https = members.get(&own_id).and_then(PeerAddress::of).and_then(|own| own.is_https);
+        self.former_peers.iter_mut().for_each(|peer| peer.is_https = is_https);
+
+        let left_behind = Vec::from_iter(self.former_peers.iter().filter(|peer| !is_reused(peer)).cloned());
+        if left_behind.is_empty() || self.quarantine.is_some() {
+            return None;
+        }
+        let others = members.iter().filter(|(id, _)| **id != own_id).flat_map(|(_, other)| PeerAddress::all_of(other));
+        Some(others.chain(left_behind).map(Probe::frequent).collect())
+    }
+
+    /// Goes into quarantine if the restored cluster is about to begin beside a leader of its family.
+    pub(super) fn check_restore_in_place(
+        &mut self,
+        own_id: NodeId,
+        members: &BTreeMap<NodeId, Addresses>,
+        responses: &[Handshake],
+        now: UnixTime,
+    ) {
+        let is_restored = |other: &Handshake| other.cluster.is_none() && other.state != MemberState::Quarantined;
+        let has_responded = |id: &NodeId| responses.iter().any(|other| other.node == *id && is_restored(other));
+        if !members.keys().filter(|id| **id != own_id).all(has_responded) {
+            return;
+        }
+        let ancestry = self.ancestry_after_restore();
+        let own = Descent { cluster: None, ancestry: &ancestry };
+        // The old cluster may lose its leader during the query, as the operator stops its last members.
+        let is_latest = |other: &Handshake| {
+            responses.iter().rfind(|later| later.address() == other.address()).is_some_and(|latest| latest == other)
+        };
+        // Only a response has the decisions of its sender, and not a greeting.
+        let claim_of = |other: &Handshake| {
+            let responses = responses.iter().filter(|response| response.cluster == other.cluster);
+            responses.map(|response| precedence_of(response, own)).max().unwrap_or_default()
+        };
+        let own_claim = Claim { descent: own, ..self.claim(None) };
+        let winner = responses.iter().find(|other| {
+            other.leader.is_some()
+                && own.is_relative_of(Descent::of(other))
+                && is_latest(other)
+                && own_claim.against(Descent::of(other), Stage::Resumed).round <= claim_of(other).round
+        });
+        if let Some(winner) = winner {
+            let bar = claim_of(winner).max(own_claim.against(Descent::of(winner), Stage::Resumed));
+            let reason = Some(DefeatReason::ServedAtRestore);
+            let defeat = Defeat { reason, bar, revision: revision_above(winner.revision, now), contends_until: None };
+            self.yield_to(winner.without_details(), defeat);
+        }
+    }
+
+    /// Makes a restored cluster a successor, once it has an id.
+    pub(super) fn complete_restore(&mut self, cluster: Option<ClusterId>) {
+        if cluster.is_some() && !self.restored_from.is_empty() {
+            self.ancestry = self.ancestry_after_restore();
+            self.restored_from.clear();
+        }
+    }
+
+    fn ancestry_after_restore(&self) -> Ancestry {
+        let ancestors = self.restored_from.iter().map(|cluster| (*cluster, DataDirectoryId(0)));
+        Ancestry { token: self.ancestry.token.clone(), ancestors: ancestors.take(Ancestry::ANCESTORS_MAX).collect() }
+    }
+}
