@@ -104,6 +104,8 @@ pub(crate) enum Substream {
     ConnectionLimits = 160,
     /// Which clients a run of the profile `lifecycle` has.
     FleetClients = 176,
+    /// Whether the operator of a fleet makes conflicting decisions.
+    Decisions,
     /// Whether a seed of a mixed sweep has the profile `import`.
     Import = 180,
 }

@@ -1,5 +1,7 @@
 //! The profile `lifecycle`: one or two sequences of disasters and operator mistakes, mixed with crashes and partitions.
 
+mod decisions;
+
 use super::{SLOW_BACKOFF, Sampler, clients::add_clients, cluster::generate_workload, sampler::Substream};
 use crate::scenario::{Cluster, Scenario};
 use std::fmt::Display;
@@ -47,7 +49,11 @@ pub(super) fn lifecycle_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     if disturbs_bootstrap {
         writer.wipe_during_bootstrap();
     }
-    for _ in u64::from(disturbs_bootstrap)..*writer.rng.pick(&[1, 1, 2]) {
+    let has_conflicting_decisions = size > 1 && Sampler::substream(seed, Substream::Decisions).one_in(4);
+    if has_conflicting_decisions {
+        writer.decide_in_conflict();
+    }
+    for _ in u64::from(disturbs_bootstrap) + u64::from(has_conflicting_decisions)..*writer.rng.pick(&[1, 1, 2]) {
         writer.advance_time(500, 2000);
         match writer.rng.range(0, 14) {
             0 => writer.rebuild_one_by_one(),
