@@ -255,3 +255,42 @@ fn a_restored_cluster_can_be_rolled_back_in_place_only_if_an_old_member_starts_i
     assert!(revision_of_write(&rolled_back) > revision);
     [rolled_back, cluster, original].into_iter().for_each(Cluster::stop);
 }
+
+/// Starts these members with `binary`. Stops them again after `check`.
+fn run_members(cluster: &mut Cluster, ids: &[u8], binary: &Path, check: impl FnOnce(&Cluster)) {
+    for id in ids {
+        let member = cluster.members.get_mut(*id);
+        member.binary = binary.to_owned();
+        member.start(&[], &[]).unwrap();
+    }
+    check(cluster);
+    ids.iter().for_each(|id| assert!(cluster.members.get_mut(*id).stop().unwrap().success()));
+}
+
+#[test]
+fn quarantines_and_abandonments_of_the_old_version_stay_in_force() {
+    let old: &Path = &old_binary();
+    let new = Path::new(IOS);
+    let mut cluster = start_old_cluster(old);
+    (0..3).for_each(|id| assert!(cluster.members.get_mut(id).stop().unwrap().success()));
+    let await_log =
+        |cluster: &Cluster, id, text: &str| eventually(text, || cluster.members.get(id).log().contains(text));
+    let await_quarantines =
+        |cluster: &Cluster| (0..2).for_each(|id| await_log(cluster, id, "has taken its cluster over"));
+    let mut abandoned_revision = 0;
+    cluster.ios(old, "recover takeover n2 --accept-loss --dead n0,n1");
+    run_members(&mut cluster, &[2], old, |cluster| abandoned_revision = revision_of_write(cluster));
+    run_members(&mut cluster, &[2, 0, 1], old, await_quarantines);
+    run_members(&mut cluster, &[0, 1], new, await_quarantines);
+
+    // The old version still finds its quarantine, and then stores the abandonment.
+    (0..2).for_each(|id| assert!(cluster.ios(old, &format!("recover resume n{id}")).contains("resumes")));
+    run_members(&mut cluster, &[0, 1], old, |cluster| assert!(revision_of_write(cluster) > abandoned_revision));
+    for binary in [new, old] {
+        run_members(&mut cluster, &[0, 1, 2], binary, |cluster| {
+            await_log(cluster, 2, "an operator has abandoned this takeover");
+            let endpoint = cluster.members.get(0).client;
+            cluster.ios(new, &format!("put app/a 1 --endpoints {endpoint}"));
+        });
+    }
+}

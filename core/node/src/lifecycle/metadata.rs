@@ -423,6 +423,21 @@ mod tests {
     }
 
     #[test]
+    fn a_resume_and_a_quarantine_in_a_file_without_tagged_fields_stay_in_force() {
+        let winner = Handshake { cluster: Some(ClusterId(3)), revision: Revision(70), ..Handshake::default() };
+        let quarantine = Some(Quarantine::TakenOver(Box::new(winner)));
+        let stored = Metadata { dismissed: Some(ClusterId(4)), quarantine, ..Metadata::default() };
+        let body = postcard::to_vec(&stored).unwrap();
+        let metadata = Metadata::decode(&[&crc32fast::hash(&body).to_le_bytes()[..], &body].concat()).unwrap();
+        assert_eq!(metadata.quarantine, stored.quarantine);
+        assert_eq!(metadata.winner().unwrap().1.revision, Revision(70));
+        assert_eq!(
+            metadata.decisions.overrulings,
+            [Overruling { cluster: ClusterId(4), round: 1, stage: Stage::Resumed }]
+        );
+    }
+
+    #[test]
     fn a_file_without_tagged_fields_is_read() {
         let without_added_fields = Metadata { was_forced: true, ..Metadata::default() };
         let old_body = postcard::to_vec(&without_added_fields).unwrap();

@@ -116,3 +116,55 @@ impl Metadata {
         Ancestry { token: self.ancestry.token.clone(), ancestors: ancestors.take(Ancestry::ANCESTORS_MAX).collect() }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::{format, vec};
+
+    const OLD: ClusterId = ClusterId(7);
+
+    fn addresses(machine: u8) -> Addresses {
+        Addresses { peer: Some(format!("m{machine}:1")), ..Addresses::default() }
+    }
+
+    /// The first of the restored `machines`, after its query. The old cluster had the machines 0, 1 and 2.
+    fn after_query(machines: &[u8], responses: &[Handshake]) -> Metadata {
+        let peers = (0..3).map(|machine| addresses(machine).peer.unwrap()).collect();
+        let mut metadata = Metadata::default().of_backup(BackupOrigin { clusters: vec![OLD], peers });
+        let members = machines.iter().map(|machine| (NodeId(*machine), addresses(*machine))).collect();
+        if metadata.prepare_restore_in_place(NodeId(machines[0]), &members).is_some() {
+            metadata.check_restore_in_place(NodeId(machines[0]), &members, responses, UnixTime(1));
+        }
+        metadata
+    }
+
+    fn restored(machine: u8) -> Handshake {
+        Handshake { node: NodeId(machine), addresses: addresses(machine), ..Handshake::default() }
+    }
+
+    fn old_member(machine: u8, has_leader: bool) -> Handshake {
+        let leader = has_leader.then_some(NodeId(2));
+        Handshake { cluster: Some(OLD), state: MemberState::Voter, leader, ..restored(machine) }
+    }
+
+    #[test]
+    fn only_a_restore_at_an_old_address_makes_a_successor() {
+        for (machines, is_successor) in [(&[0, 1, 2][..], true), (&[3, 2], true), (&[3, 4], false)] {
+            let mut metadata = after_query(machines, &[]);
+            assert!(metadata.ancestry.ancestors.is_empty(), "it stops nobody before its bootstrap");
+            metadata.complete_restore(Some(ClusterId(8)));
+            assert_eq!(metadata.ancestry.descends_from(Some(OLD)), is_successor, "{machines:?}");
+            assert_eq!(metadata.former_peers.is_empty(), !is_successor, "{machines:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_member_that_completes_the_restored_cluster_yields_to_a_leader() {
+        let yields = |responses: &[Handshake]| after_query(&[0, 3], responses).quarantine.is_some();
+        assert!(yields(&[restored(3), old_member(2, true)]));
+        assert!(!yields(&[old_member(2, true)]), "the operator switches one machine at a time");
+        assert!(!yields(&[restored(3), old_member(2, true), old_member(2, false)]), "the old quorum is gone");
+        assert!(!yields(&[restored(3), Handshake { cluster: Some(ClusterId(9)), ..old_member(2, true) }]));
+    }
+}
