@@ -6,9 +6,9 @@
 
 use super::{
     AddressCorrection, AddressKind, Diagnosis, LastResort, Step,
-    conditions::{ADDRESS_CHANGED, LISTENS_ON_LOOPBACK},
+    conditions::{ADDRESS_CHANGED, LISTENS_ON_LOOPBACK, describe_changed_address},
     consensus::is_bootstrap_disputed,
-    observations::{Subject, most_common},
+    observations::{Subject, most_common, takes_part},
 };
 use crate::{ids::NodeId, message::Report};
 use alloc::{borrow::ToOwned, collections::BTreeMap, format, string::String, vec::Vec};
@@ -50,11 +50,20 @@ fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 pub(super) fn address_changed(subject: &Subject<'_>) -> Option<Diagnosis> {
-    let description = ADDRESS_CHANGED.describe(subject.report)?;
     let node = subject.status.node;
+    let newest = subject.newest_report();
     let configured = subject.report.member_startup_options.get(&node)?.client.clone();
     // A member that is still copying the log knows only its earlier address.
-    let recorded = subject.newest_report().client_addresses.get(&node).filter(|recorded| **recorded != configured)?;
+    let recorded = newest.client_addresses.get(&node).filter(|recorded| **recorded != configured)?;
+    // Before the first change of the membership, the log has no addresses. So a member that has missed all changes
+    // cannot notice that it has moved.
+    let has_missed_changes = takes_part(subject.status)
+        && subject.status.leader.is_none()
+        && subject.status.view.epoch() < newest.status.view.epoch()
+        && !configured.is_empty();
+    let description = ADDRESS_CHANGED
+        .describe(subject.report)
+        .or_else(|| has_missed_changes.then(|| describe_changed_address(recorded, &configured)))?;
     Some((description, Step::MoveOrRevert { recorded: recorded.clone(), configured }.into()))
 }
 

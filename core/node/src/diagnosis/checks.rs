@@ -171,8 +171,7 @@ fn second_leader(subject: &Subject<'_>) -> Option<Diagnosis> {
     let twin = subject.other_reports().find(|other| {
         [subject.status, &other.status].iter().all(|status| status.role == ReportedRole::Leader)
             && other.addresses.peer != subject.report.addresses.peer
-            && !knows(subject.status, &other.status)
-            && !knows(&other.status, subject.status)
+            && !(knows(subject.status, &other.status) && knows(&other.status, subject.status))
     })?;
     let address = twin.addresses.peer.as_ref()?;
     let description = format!("the process at {address} leads this cluster too, so one of the two runs on a copy");

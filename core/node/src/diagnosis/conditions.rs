@@ -345,7 +345,11 @@ fn address_changed(report: &Report) -> Option<String> {
     let configured =
         Some(&report.member_startup_options.get(&report.status.node)?.client).filter(|client| !client.is_empty())?;
     let recorded = report.client_addresses.get(&report.status.node).filter(|recorded| *recorded != configured)?;
-    Some(format!("the cluster knows it as {recorded}, but its configuration says {configured}"))
+    Some(describe_changed_address(recorded, configured))
+}
+
+pub(super) fn describe_changed_address(recorded: &str, configured: &str) -> String {
+    format!("the cluster knows it as {recorded}, but its configuration says {configured}")
 }
 
 fn listens_on_loopback(report: &Report) -> Option<String> {
