@@ -143,6 +143,12 @@ impl Ghost {
         })
     }
 
+    pub fn has_written_after(&self, writer: ClusterNumber, time: Era) -> bool {
+        self.facts
+            .iter()
+            .any(|(fact, _)| matches!(*fact, Fact::Write { cluster, era } if cluster == writer && era > time))
+    }
+
     /// The facts that the directory on `machine` holds, and that on `other` lacks.
     pub fn facts_beyond(&self, machine: MachineId, other: MachineId) -> impl Iterator<Item = Fact> {
         let is_beyond = move |places: &Places| {

@@ -130,6 +130,8 @@ fn report_of(OpenMember { gate, node, .. }: &OpenMember, state: Examined) -> Opt
     report.status.last_index = report.status.commit_index;
     report.rejection = rejected_by.map(|peer| (peer, LinkRejection::Disk));
     report.addresses = addresses_of(node.member.address, node.member.name);
+    let options = StartupOptions { client: endpoint_of(node.member.address), ..StartupOptions::default() };
+    report.member_startup_options.insert(node.id(), options);
     report.spec = Some(node.configuration().spec().clone());
     report.client_addresses = node.addresses().into_iter().filter_map(|(id, own)| Some((id, own.peer?))).collect();
     report.may_shorten_members = is_restored;

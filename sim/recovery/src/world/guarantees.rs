@@ -253,7 +253,8 @@ pub fn judge_stop(world: &World, machine: MachineId, peer: MachineId, by: Cluste
             Fact::Overruling(overruling) => own.overrulings().any(|known| known == overruling),
             _ => false,
         };
-        let is_outdated = world.ghost.facts_beyond(machine, peer).any(is_later) && !is_overruled_by(world, own);
+        let is_outdated =
+            world.ghost.facts_beyond(machine, peer).any(is_later) && !is_overruled(world, machine, peer, by);
         let cause = world.machine(peer).data.and_then(|data| data.stop).expect("only a quarantine is reported");
         return if is_outdated { Some(Violation::StoppedByOverruledCluster) } else { cause.violation };
     }
@@ -266,7 +267,7 @@ pub fn judge_stop(world: &World, machine: MachineId, peer: MachineId, by: Cluste
             running_members_of(world, by),
             running_members_of(world, own.cluster).intersection(world.serving()),
         );
-    if is_overruled_by(world, own) || other.has_removed_survivor() || is_last_resort {
+    if is_overruled(world, machine, peer, by) || other.has_removed_survivor() || is_last_resort {
         return None;
     }
     if own.overrulings().any(|overruling| overruling.against == other.cluster) {
@@ -288,10 +289,17 @@ pub fn judge_stop(world: &World, machine: MachineId, peer: MachineId, by: Cluste
     }
 }
 
-/// Whether a quorum of the other cluster has accepted an overruling of this one.
-fn is_overruled_by(world: &World, own: Side<'_>) -> bool {
-    let members = world.all.filter(|member| world.cluster_at(member) == Some(own.other));
-    members.iter().any(|member| Side::new(world, member, own.cluster).has_accepted_overruling())
+/// Whether a quorum of the cluster `by` has accepted an overruling of the cluster of `machine`. Its directories may be
+/// gone by the time that `peer` reports it.
+pub fn is_overruled(world: &World, machine: MachineId, peer: MachineId, by: ClusterNumber) -> bool {
+    let Some(cluster) = world.cluster_at(machine) else { return false };
+    let members = world.all.filter(|member| world.cluster_at(member) == Some(by));
+    let report = world.machine(peer).data.and_then(|data| data.stop).filter(|stop| stop.by == by);
+    // A quorum may also accept what a resumed member has told it, and then shows that by raising its revision.
+    let is_accepted =
+        |overruling: Overruling| overruling.is_accepted || world.ghost.has_written_after(by, overruling.era);
+    members.iter().any(|member| Side::new(world, member, cluster).overrulings().any(is_accepted))
+        || report.is_some_and(|stop| stop.is_overruled)
 }
 
 /// Guarantee 4: the cluster of `machine` is not kept from serving by quarantines without a justification.

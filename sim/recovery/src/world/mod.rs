@@ -53,6 +53,8 @@ impl Data {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Stop {
     pub by: ClusterNumber,
+    /// Whether that cluster had overruled this one.
+    pub is_overruled: bool,
     /// What it violates if this quarantine costs the cluster its quorum. `None` if it is justified.
     pub violation: Option<Violation>,
 }

@@ -98,7 +98,11 @@ impl World {
         if !rules.is_quarantined(self.directory(machine)) {
             self.data_mut(machine).stop = None;
         } else if !was_quarantined {
-            let stop = |by| Stop { by, violation: guarantees::judge_stop(self, machine, peer, by) };
+            let stop = |by| Stop {
+                by,
+                is_overruled: guarantees::is_overruled(self, machine, peer, by),
+                violation: guarantees::judge_stop(self, machine, peer, by),
+            };
             self.data_mut(machine).stop = rules.winner_of(self.directory(machine)).map(stop);
             self.close_links(machine);
         }

@@ -87,7 +87,7 @@ impl World {
             && let Some(by) = context.rules.winner_of(&directory)
         {
             self.data_mut(machine).stop =
-                Some(Stop { by, violation: guarantees::judge_stop_at_start(self, machine, by) });
+                Some(Stop { by, is_overruled: false, violation: guarantees::judge_stop_at_start(self, machine, by) });
         }
         if has_backup {
             context.violations.extend(guarantees::check_restore(self, machine, self.backup.addresses));
