@@ -21,7 +21,7 @@ use iosdb_net::{clock::Clock, tls::TlsMode};
 use iosdb_server::{
     Directory, ExitReason, Leaders, LocalReads, Observer, Server, ServerConfig, ServerError, Stopper,
     health::{self, Check},
-    lifecycle::{self, JoinTarget, ServerBinary},
+    lifecycle::{self, JoinDelay, JoinTarget, ServerBinary},
 };
 use iosdb_typed::{Digest, Request, StateMachine, Typed, decode_reply};
 use std::{
@@ -431,7 +431,7 @@ impl<M: StateMachine + Send> ServerBinary for EmbeddedBinary<'_, M> {
             };
             let edit = Edit { reserve: [(*id, reservation)].into(), ..Edit::default() };
             if let Err(error) = self.others.operator().and_then(|mut operator| Ok(operator.change(&edit, false)?)) {
-                return Ok(Err(error.to_string()));
+                return Ok(Err(JoinDelay::no_cluster(error.to_string())));
             }
         }
         Ok(target)

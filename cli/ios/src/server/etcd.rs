@@ -22,7 +22,7 @@ use iosdb_gateway::faults::Plan;
 use iosdb_net::ListenError;
 use iosdb_server::{
     Directory, DirectoryState, ExitReason, ServerConfig, ServerError,
-    lifecycle::{self, JoinTarget, ServerBinary},
+    lifecycle::{self, JoinDelay, JoinTarget, ServerBinary},
 };
 use iosdb_store::{Store, files::backup::Head};
 use iosdb_store_server::{
@@ -207,21 +207,23 @@ impl ServerBinary for EtcdBinary<'_> {
         let (memberships, failures) = result.map_err(|error| self.failed(ServerError::Tls(error)))?;
         let own = &file.options.addresses[&id];
         let add_command = format!("etcdctl member add {} --peer-urls={}", self.0.text("name"), own.peer_urls.join(","));
-        Ok(match Joiner::Address(own.clone()).find_join_target(&memberships) {
-            Ok((id, membership)) => Ok((id, membership.clone())),
-            Err(blocker @ JoinBlocker::AlreadyMember(id)) => Err(format!(
+        let blocker = match Joiner::Address(own.clone()).find_join_target(&memberships) {
+            Ok((id, membership)) => return Ok(Ok((id, membership.clone()))),
+            Err(blocker) => blocker,
+        };
+        let reason = match blocker {
+            JoinBlocker::AlreadyMember(id) => format!(
                 "{blocker}. Start this member with its old data directory. Only if that directory is lost, run \
                  `etcdctl member remove {:x}`, and then `{add_command}`",
                 iosdb_server::member_id(id)
-            )),
-            Err(blocker @ JoinBlocker::NotReserved) => {
-                Err(format!("{blocker}. Add this member to the cluster first: {add_command}"))
-            }
-            Err(blocker) => Err(format!(
+            ),
+            JoinBlocker::NotReserved => format!("{blocker}. Add this member to the cluster first: {add_command}"),
+            _ => format!(
                 "{blocker}: {}. A new member must first be added to the cluster: {add_command}",
                 failures.join("; ")
-            )),
-        })
+            ),
+        };
+        Ok(Err(JoinDelay { blocker, reason }))
     }
 
     fn backup(&mut self, config: &ServerConfig) -> Result<(Head, Machine<Store>), CommandError> {

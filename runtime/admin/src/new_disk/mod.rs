@@ -10,7 +10,7 @@ use crate::{
 use iosdb_config::ConfigError;
 use iosdb_core::{Nanos, NodeId, lifecycle::Joiner};
 use iosdb_engine_client::{Operator, driver::query_status};
-use iosdb_server::lifecycle::JoinTarget;
+use iosdb_server::lifecycle::{JoinDelay, JoinTarget};
 
 /// A timeout that is long enough for a TLS handshake and a login at members with a network delay of 2 s.
 const REMOTE_MEMBER_TIMEOUT: Nanos = Nanos::secs(30);
@@ -36,20 +36,21 @@ pub fn find_join_target(cluster: &mut Cluster, id: NodeId, hint: &str) -> Result
         let others = members.iter().filter(|member| !member.waits_without_data());
         let errors =
             others.filter_map(|member| Some(format!("; {}: {}", member.endpoint, member.response.as_ref().err()?)));
-        return Ok(Err(match members.iter().find_map(PolledMember::access_error).filter(|_| responses.is_empty()) {
+        let reason = match members.iter().find_map(PolledMember::access_error).filter(|_| responses.is_empty()) {
             Some(error) => format!("it cannot query the other members: {error}"),
             None => format!("none of the other members is a leader{}{hint}", errors.collect::<String>()),
-        }));
+        };
+        return Ok(Err(JoinDelay::no_cluster(reason)));
     };
     let mut peers = responses.iter().map(|(_, status)| status).filter(|status| status.cluster == cluster_id);
     let joiner = Joiner::Id { id, is_linked: peers.any(|status| status.reachable.contains(&id)) };
     let operator = Operator::with_tls([contact.queried_address()], REMOTE_MEMBER_TIMEOUT.into(), cluster.tls.clone());
     let memberships = match operator.and_then(|mut operator| operator.membership()) {
         Ok(membership) => [membership],
-        Err(error) => return Ok(Err(error.to_string())),
+        Err(error) => return Ok(Err(JoinDelay::no_cluster(error.to_string()))),
     };
     Ok(joiner
         .find_join_target(&memberships)
         .map(|(id, membership)| (id, membership.clone()))
-        .map_err(|error| error.to_string()))
+        .map_err(|blocker| JoinDelay { blocker, reason: blocker.to_string() }))
 }

@@ -13,7 +13,7 @@ use crate::{
 use iosdb_core::{
     ClusterId, Membership, NodeId, UnixTime,
     backup::RestoredLeases,
-    lifecycle::{Contents, Intent, Metadata, Probe, StartRejection, Startup, Step, TakeoverRejection},
+    lifecycle::{Contents, Intent, JoinBlocker, Metadata, Probe, StartRejection, Startup, Step, TakeoverRejection},
     message::Handshake,
     recover::identity_in,
     service::{Costs, Machine, Service, backup_file::Head},
@@ -23,8 +23,22 @@ use std::{path::Path, time::Duration};
 
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The id of a joining member and the membership of its cluster, or a message that says why it has to wait.
-pub type JoinTarget = Result<(NodeId, Membership), String>;
+/// The id of a joining member and the membership of its cluster, or the reason why it has to wait.
+pub type JoinTarget = Result<(NodeId, Membership), JoinDelay>;
+
+#[derive(Debug)]
+pub struct JoinDelay {
+    pub blocker: JoinBlocker,
+    /// The explanation for the operator.
+    pub reason: String,
+}
+
+impl JoinDelay {
+    /// For a query that has got no usable response.
+    pub fn no_cluster(reason: String) -> Self {
+        Self { blocker: JoinBlocker::NoCluster, reason }
+    }
+}
 
 /// What differs between the server binaries: their settings, how they query the cluster, and their error messages.
 pub trait ServerBinary: Send {
@@ -76,7 +90,8 @@ pub fn prepare<P: ServerBinary>(binary: &mut P, data: &Path, intent: Intent) -> 
         return Ok(next.0);
     }
     let config = driver.binary.config(&next.0)?;
-    let lacks_data = next.0 == Contents::Empty;
+    // A member tries to join only if its directory has no data of the cluster.
+    let lacks_data = next.0 == Contents::Empty || !driver.wait_reason.is_empty();
     let finish = || {
         while next.1 != Step::Start {
             next = driver.perform(next)?;
@@ -123,11 +138,20 @@ impl<P: ServerBinary> Driver<'_, P> {
 
     /// Queries the cluster. An error is fatal only for an empty directory, so that a member with a disk starts even if
     /// its flags name no member to query.
-    fn find_join_target(&mut self, contents: &Contents) -> Result<JoinTarget, P::Error> {
-        match self.binary.find_join_target() {
-            Err(_) if *contents != Contents::Empty => Ok(Err("it cannot query the cluster".to_owned())),
-            result => result,
+    fn find_join_target(&mut self, contents: &Contents) -> Result<Option<(NodeId, Membership)>, P::Error> {
+        let reason = match self.binary.find_join_target() {
+            Ok(Ok(target)) => return Ok(Some(target)),
+            Ok(Err(JoinDelay { blocker, reason })) => {
+                self.startup.record_join_blocker(blocker);
+                reason
+            }
+            Err(error) if *contents == Contents::Empty => return Err(error),
+            Err(_) => "it cannot query the cluster".to_owned(),
+        };
+        if std::mem::replace(&mut self.wait_reason, reason) != self.wait_reason {
+            tracing::warn!("this member waits to join: {}", self.wait_reason);
         }
+        Ok(None)
     }
 
     /// Performs a step, and returns the next one together with the directory's contents.
@@ -174,13 +198,8 @@ impl<P: ServerBinary> Driver<'_, P> {
                     .and_then(|restoration| install::install_state(data, replaces, &metadata, restoration))
             }
             Step::Join(metadata) => match self.find_join_target(&contents)? {
-                Ok((id, membership)) => install::join(&config, self.found, id, &membership, metadata),
-                Err(reason) => {
-                    if std::mem::replace(&mut self.wait_reason, reason) != self.wait_reason {
-                        tracing::warn!("this member waits to join: {}", self.wait_reason);
-                    }
-                    Ok(())
-                }
+                Some((id, membership)) => install::join(&config, self.found, id, &membership, metadata),
+                None => Ok(()),
             },
             Step::Wait => {
                 self.binary.keep_waiting(&self.wait_reason)?;

@@ -10,7 +10,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use super::{Metadata, Probe};
+use super::{JoinBlocker, Metadata, Probe};
 use crate::{
     configuration::{Configuration, ConfigurationSpec, membership::Addresses},
     ids::NodeId,
@@ -133,6 +133,10 @@ pub struct Startup {
     /// The requests that have not been looked up yet. `None` before the first step, and after each wait.
     requests: Option<VecDeque<Request>>,
     callers: Option<Vec<Handshake>>,
+    /// Whether a join has been blocked during this start.
+    is_join_blocked: bool,
+    /// Whether a running cluster has reported that it has no member at this member's address.
+    is_unknown_to_cluster: bool,
 }
 
 impl Startup {
@@ -144,6 +148,12 @@ impl Startup {
     /// certificates do not match their addresses.
     pub fn heard(&mut self, callers: Vec<Handshake>) {
         self.callers = Some(callers);
+    }
+
+    /// The result of a [`Step::Join`] that has queried the other members, and has installed nothing.
+    pub fn record_join_blocker(&mut self, blocker: JoinBlocker) {
+        self.is_join_blocked = true;
+        self.is_unknown_to_cluster |= blocker == JoinBlocker::NotReserved;
     }
 
     pub fn next_step(&mut self, contents: &Contents, now: UnixTime) -> Result<Step, StartRejection> {
@@ -159,13 +169,25 @@ impl Startup {
                 return Ok(step);
             }
         }
-        match contents {
-            Contents::Disk(identity, stored) => self.prepare_to_open(state, identity.as_deref(), stored, now),
-            // Only a join can fail without an error. It is repeated after a pause.
-            Contents::Empty | Contents::Backup => {
-                self.requests = None;
-                Ok(Step::Wait)
+        if let Contents::Disk(identity, stored) = contents {
+            let step = self.prepare_to_open(state, identity.as_deref(), stored, now)?;
+            if matches!(step, Step::Store(_)) || !self.waits_to_join(state) {
+                return Ok(step);
             }
+        }
+        // Only a join can fail without an error. It is repeated after a pause.
+        self.requests = None;
+        Ok(Step::Wait)
+    }
+
+    /// Whether a member with a disk repeats a blocked join. An open node never tries to join again, so the member opens
+    /// its node only if the disk may still be of use. That is so for an unused disk, unless the cluster runs without
+    /// this member: some tools change the flags to "existing" while the bootstrap still needs the disk.
+    fn waits_to_join(&self, state: DirectoryState) -> bool {
+        match state {
+            DirectoryState::Conflicting => self.is_join_blocked,
+            DirectoryState::Unused => self.is_unknown_to_cluster,
+            _ => false,
         }
     }
 

@@ -235,3 +235,46 @@ fn a_restored_member_has_no_default_token() {
     assert_eq!(token_for(Contents::Empty), Some("default".into()));
     assert_eq!(token_for(Contents::Backup), None);
 }
+
+/// Starts a member that is told to join, and lets each attempt meet the next of `blockers`. Returns whether the member
+/// tries again after the last one. A member that listens meets an older cluster if `meets_older_cluster` is true.
+fn keeps_trying_to_join(state: DirectoryState, blockers: &[JoinBlocker], meets_older_cluster: bool) -> bool {
+    let mut contents = directory(state);
+    metadata_in(&mut contents).ancestry.token = Some("token".into());
+    let older = Handshake {
+        cluster: Some(ClusterId(7)),
+        expected: Some((OWN_ID, DataDirectoryId(9), addresses("m1", "h1"))),
+        ..Handshake::default()
+    };
+    let intent = Intent { when_empty: WhenEmpty::Join, own_addresses: addresses("m1", "h1"), ..Intent::default() };
+    let mut startup = Startup::new(intent);
+    let mut blockers = blockers.iter();
+    loop {
+        match startup.next_step(&contents, NOW).unwrap() {
+            Step::Join(_) => match blockers.next() {
+                Some(blocker) => startup.record_join_blocker(*blocker),
+                None => return true,
+            },
+            Step::Listen => startup.heard(Vec::from_iter(meets_older_cluster.then(|| older.clone()))),
+            Step::Store(metadata) => *metadata_in(&mut contents) = metadata,
+            Step::Wait => {}
+            Step::Start => return false,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_member_whose_disk_is_of_no_use_keeps_trying_to_join() {
+    use JoinBlocker::{AlreadyMember, NoCluster, NotReserved};
+    assert!(keeps_trying_to_join(DirectoryState::Conflicting, &[NoCluster, AlreadyMember(OWN_ID), NotReserved], false));
+    assert!(keeps_trying_to_join(DirectoryState::Unused, &[NotReserved, NoCluster], false));
+    assert!(keeps_trying_to_join(DirectoryState::Unused, &[AlreadyMember(OWN_ID)], true));
+}
+
+#[test]
+fn a_member_that_is_told_to_join_starts_if_a_bootstrap_may_need_its_disk() {
+    for blocker in [JoinBlocker::NoCluster, JoinBlocker::AlreadyMember(OWN_ID)] {
+        assert!(!keeps_trying_to_join(DirectoryState::Unused, &[blocker], false));
+    }
+}

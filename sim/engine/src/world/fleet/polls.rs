@@ -187,10 +187,11 @@ impl World {
         let directory = &self.machine(machine_id).image.directory;
         let is_blank = directory.metadata.is_none() && directory.backup.is_none();
         let has_open_link = matches!(position, Position::Console(own) if self.has_link(own, machine_id));
+        let waits_to_join = self.machine(machine_id).driver.as_ref().is_some_and(|driver| driver.start.waits_to_join);
         let (cause, error) = match self.has_process(machine_id) {
             true if has_open_link => (SilenceCause::Unresponsive, "timed out"),
             true if !self.is_in_reach(position, machine_id) => (SilenceCause::Unreachable, "timed out"),
-            true if is_blank => (SilenceCause::WaitsWithoutData, "no data"),
+            true if is_blank || waits_to_join => (SilenceCause::WaitsWithoutData, "no data"),
             true => (SilenceCause::Starting, "not ready"),
             false if is_local => (SilenceCause::Stopped, "connection refused"),
             false => (SilenceCause::Unreachable, "connection refused"),

@@ -33,6 +33,7 @@ const REPLACE_AFTER: Nanos = Nanos::secs(1);
 pub(super) struct StartupProgress {
     startup: Startup,
     pub stage: Stage,
+    pub waits_to_join: bool,
 }
 
 #[derive(Default)]
@@ -171,7 +172,10 @@ impl World {
             Ok(Step::Clone(metadata, addresses)) => self.clone_cluster(machine_id, metadata, addresses),
             Ok(Step::Bootstrap(metadata) | Step::Restore(metadata)) => self.install_first_disk(machine_id, metadata),
             Ok(Step::Join(metadata)) => self.try_to_join(machine_id, metadata),
-            Ok(Step::Wait) => delay = TICK,
+            Ok(Step::Wait) => {
+                self.driver(machine_id).start.waits_to_join = true;
+                delay = TICK;
+            }
             Ok(Step::TakeOver) => {
                 self.check_force_new_cluster(machine_id);
                 delay = self.begin_takeover(machine_id);
@@ -324,7 +328,12 @@ impl World {
             }
             None => Joiner::Address(own_addresses.clone()),
         };
-        let Ok((id, membership)) = joiner.find_join_target(&memberships) else { return };
+        let (id, membership) = match joiner.find_join_target(&memberships) {
+            Ok(target) => target,
+            // The real driver does not query if its flags list no other member.
+            Err(_) if image.command.members.without(image.address).is_empty() => return,
+            Err(blocker) => return self.driver(machine_id).start.startup.record_join_blocker(blocker),
+        };
         let source =
             nodes[memberships.iter().position(|candidate| candidate == membership).expect("it is one of them")].0;
         let genesis = Configuration::new(membership.genesis.clone()).expect("a member reports a valid configuration");
