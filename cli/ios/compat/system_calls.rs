@@ -4,7 +4,7 @@ use crate::{
     fixture::{
         Cluster, Process, clean_environment,
         doctor::{SLOW_ELECTIONS, doctor_diagnostics, run_with_json_output, slowest_phase},
-        eventually,
+        eventually, exit_code_and_output,
         http::get,
     },
     tools::{faketime_library, tool},
@@ -143,4 +143,31 @@ fn doctor_finds_a_wrong_clock() {
     // Stop the member gracefully: if it is killed, `faketime` leaves shared memory behind.
     cluster.signal(1, Signal::TERM);
     cluster.wait(1);
+}
+
+#[test]
+fn commands_do_not_derive_a_revision_from_a_clock_that_has_been_reset() {
+    let with_reset_clock = |cluster: &Cluster, arguments: &[&str]| {
+        let mut command = cluster.command(arguments);
+        command.env("LD_PRELOAD", faketime_library()).env("FAKETIME", "-2d").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        exit_code_and_output(&mut command)
+    };
+    let needs_override = |cluster: &Cluster, arguments: &[&str]| {
+        let (code, text) = with_reset_clock(cluster, arguments);
+        assert!(code == 4 && text.contains("the clock of this machine shows"), "{text}");
+        let (code, text) = with_reset_clock(cluster, &[arguments, &["--ignore-clock"]].concat());
+        assert_eq!(code, 0, "{text}");
+    };
+    let mut old_cluster = Cluster::start(1, "");
+    old_cluster.ios(&["put", "a", "1"]);
+    let export = old_cluster.root.path().join("export");
+    fs::write(&export, old_cluster.ios(&["export"])).unwrap();
+    let new_cluster = Cluster::start(1, "");
+    new_cluster.leader();
+    needs_override(&new_cluster, &["import", export.to_str().unwrap()]);
+
+    old_cluster.signal(0, Signal::TERM);
+    old_cluster.wait(0);
+    let other = new_cluster.status(0).unwrap().cluster.unwrap().to_string();
+    needs_override(&old_cluster, &["recover", "resume", old_cluster.data(0).to_str().unwrap(), "--abandon", &other]);
 }

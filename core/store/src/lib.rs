@@ -67,8 +67,8 @@ pub use reply::{
     ReplyError, ReplySummary, TimestampedEvent,
 };
 pub use request::{
-    BadRequest, ChangeQuery, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation,
-    SortBy, Target, Transaction, check, encode, is_refresh, split_rewrites,
+    BadRequest, ChangeQuery, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, RAISED_REVISION_MAX,
+    Range, Relation, SortBy, Target, Transaction, check, encode, is_refresh, split_rewrites,
 };
 pub use sizes::{LARGEST_KEYS_MAX, Measure, SEARCH_BYTES_MAX, SizePage, SizeQuery, SizeRow, level_prefixes};
 pub use store::{Limits, MemoryPart, Provenance, Record, Store, TTL_MAX, TTL_MIN};

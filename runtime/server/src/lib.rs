@@ -69,7 +69,7 @@ pub use links::joining::request_memberships;
 pub use local_reads::LocalReads;
 pub use observer::Observer;
 pub use open_files::raise_file_limit;
-pub use revisions::{clock_warning, long_revisions_warning};
+pub use revisions::{clock_warning, describe_early_clock, early_clock_warning, long_revisions_warning};
 pub use seam::{Diagnostics, MemberStatus, NodeStatus};
 pub use server::{ClientPorts, ClientThread, Extension, NewGateway, Server, ServerConfig, ServerError, Stopper};
 pub use usage::{PayloadDescriber, Summary};

@@ -645,7 +645,9 @@ fn open_node<S: Service>(
         tracing::warn!("{error}");
     }
 
-    if let Some(warning) = clock_warning(node.origin()) {
+    // The event loop reports a clock for which the cluster waits.
+    let awaited_time = node.service().wall_clock_time().filter(|_| !config.options.ignore_clock);
+    if let Some(warning) = clock_warning(node.origin(), awaited_time) {
         tracing::warn!("{warning}");
     }
     warn_about_unused_settings(config, &genesis, &node);

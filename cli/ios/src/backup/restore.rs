@@ -19,11 +19,12 @@ use iosdb_backup::{
 };
 use iosdb_config::{ClusterFile, Listen};
 use iosdb_core::{
+    UnixTime,
     backup::{Origin, RestoredLeases},
-    service::Permissions,
+    service::{Permissions, Timed},
 };
 use iosdb_net::clock::unix_ns;
-use iosdb_server::{DirectoryError, ServerError};
+use iosdb_server::{DirectoryError, ServerError, clock_warning, early_clock_warning};
 use iosdb_store::files::backup::{Head, utc};
 use std::{
     net::{TcpStream, ToSocketAddrs},
@@ -54,6 +55,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     // data directory briefly closes its ports when the data appears.
     let address = config.member(id).expect("checked by `member_id`").client_listen_address();
     let is_running = accepts_connections(address);
+    let recorded_time = state.service().wall_clock_time();
     let origin = iosdb_server::restore(&data, id, &config.configuration, &head, state, policy)
         .map_err(|error| restore_write_error(error, global, &data))?;
     report_owner(&data);
@@ -95,7 +97,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
              --timeline {other}"
         ));
     }
-    warn_if_clock_is_wrong(origin, &head);
+    warn_if_clock_is_wrong(origin, &head, recorded_time);
     if let Origin::Waiting { highest } = origin
         && let Some(warning) = iosdb_server::long_revisions_warning(highest)
     {
@@ -171,10 +173,14 @@ fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandErr
     let BackupCounts { keys, leases, .. } = BackupCounts::of(&backup.state);
     let revision = backup.head.revision;
     let source = describe_backup_origin(&backup.file, &backup.head, backup.state.service().auth_status().is_enabled);
+    let recorded_time = backup.state.service().wall_clock_time();
     etcd_data::stage_backup(data, backup, archive.configuration, arguments.accept_loss)?;
     let keys = format_count(keys, "key");
     let leases = format_count(leases, "lease");
     print_notice(format_args!("restored {keys} and {leases}, as of revision {revision}\n{source}"));
+    if let Some(warning) = early_clock_warning(recorded_time) {
+        print_notice(format_args!("warning: {warning}"));
+    }
     print_notice("start `ios etcd` on this directory. All members need the same backup and the same --initial-cluster");
     Ok(Exit::Ok)
 }
@@ -192,9 +198,9 @@ fn describe_backup_origin(file: &Location, Head { cluster, time, .. }: &Head, ha
 }
 
 /// Warns if the clock of this machine looks wrong, because the first revision is derived from the time of day.
-fn warn_if_clock_is_wrong(origin: Origin, head: &Head) {
+fn warn_if_clock_is_wrong(origin: Origin, head: &Head, recorded_time: Option<UnixTime>) {
     let now = utc(unix_ns());
-    if let Some(warning) = iosdb_server::clock_warning(origin) {
+    if let Some(warning) = early_clock_warning(recorded_time).or_else(|| clock_warning(origin, recorded_time)) {
         print_notice(format_args!("warning: {warning}"));
     } else if now < head.time {
         print_notice(format_args!(

@@ -188,6 +188,9 @@ pub enum KvCommand {
     /// clients may see a partial import. If the import fails, the keys that were already written remain; import the
     /// file again to complete it. Each lease in the file is replaced by a new lease with the same time to live.
     ///
+    /// If the store is empty and the file comes from another cluster, the import first raises the revision and compacts
+    /// the history, as a restore does. So fencing tokens keep growing.
+    ///
     /// With --etcd, the command copies all keys and leases, and then keeps copying changes as they happen. When you
     /// press Ctrl-C, it compares both stores. If they match, it copies the users and roles, and its last line says that
     /// clients can switch to Ios. If they differ, the exit code is not 0. The import also stops if another client
@@ -210,13 +213,16 @@ pub enum KvCommand {
         #[arg(long, requires_all = ["address", "replace"], conflicts_with = "file")]
         accept_loss: bool,
         /// Change only keys with this prefix. The file must be an export of this prefix or of a longer prefix. With
-        /// this option, the import does not raise the store's revision to the revision of the export
+        /// this option, the import does not raise the store's revision
         #[arg(long, conflicts_with = "address")]
         prefix: Option<OsString>,
         /// With --replace: confirm that keys may be deleted anywhere under the prefix that was exported. If the file is
         /// a full export, that is the whole store
         #[arg(long, requires = "replace", conflicts_with_all = ["address", "prefix"])]
         all: bool,
+        /// Derive the store's revision from the clock of this machine, even if that clock seems to have been reset
+        #[arg(long, conflicts_with = "prefix")]
+        ignore_clock: bool,
     },
     /// Undo your last change, or the change at a given revision
     ///

@@ -3,7 +3,7 @@
 //! An import checks the whole file before it writes anything. It leaves the keys of live leases alone, because their
 //! holders rely on them: a lock whose key is deleted, or moved to another lease, gets a second holder.
 
-use super::operations;
+use super::{import_revision, operations};
 use crate::{
     connection::endpoints,
     exit::{CommandError, Exit},
@@ -329,27 +329,53 @@ pub fn import_scope(prefix: Option<&OsStr>, replace: bool, all: bool) -> Result<
     Err(CommandError::new(Exit::Usage, message))
 }
 
-/// Raises the store's revision to that of an export, so that no revision of the export is reused. All users share the
-/// revision, so an import that is confined to a prefix leaves it alone. Returns the store's revision.
-fn raise_revision(store: &Store, revision: Revision, scope: &[u8]) -> Result<Revision, CommandError> {
+/// Raises the store's revision, so that no revision of the export is reused. An empty store that gets the export of
+/// another cluster replaces that cluster, so it continues as after a restore. All users share the revision, so an
+/// import that is confined to a prefix leaves it alone. Returns the store's revision.
+fn raise_revision(
+    store: &Store,
+    global: &Global,
+    header: &ExportHeader,
+    scope: &[u8],
+    ignores_clock: bool,
+) -> Result<Revision, CommandError> {
     let current = store.send(AuthRequest::Status.to_bytes())?.revision;
-    if current >= revision {
-        return Ok(current);
-    }
+    let raise = || {
+        if is_empty(store)? && is_of_other_cluster(global, header, current)? {
+            if !ignores_clock {
+                import_revision::check_clock(global)?;
+            }
+            import_revision::continue_from_clock(store, header.revision.max(current))
+        } else if current < header.revision {
+            import_revision::raise_to(store, header.revision)
+        } else {
+            Ok(current)
+        }
+    };
     if scope.is_empty() {
-        if let Some(warning) = iosdb_server::long_revisions_warning(revision.0) {
-            print_notice(format_args!("warning: {warning}"));
-        }
-        match store.execute(Operation::RaiseRevision { revision }).map_err(CommandError::from) {
+        match raise() {
             Err(error) if error.is_denial() => {}
-            result => return Ok(result?.revision),
+            result => return result,
         }
     }
-    print_notice(format_args!(
-        "the store's revision was not raised to the export's revision {revision}, because that requires the role \
-         root and an import without --prefix"
-    ));
+    if current < header.revision {
+        print_notice(format_args!(
+            "the store's revision was not raised to the export's revision {}, because that requires the role root and \
+             an import without --prefix",
+            header.revision
+        ));
+    }
     Ok(current)
+}
+
+fn is_empty(store: &Store) -> Result<bool, CommandError> {
+    let first_page = store.range(b"").pages(Part::Keys).next().transpose()?;
+    Ok(first_page.is_none_or(|page| page.entries.is_empty()))
+}
+
+/// The store's `revision` is tested first, because a cluster without any write may have no id yet.
+fn is_of_other_cluster(global: &Global, header: &ExportHeader, revision: Revision) -> Result<bool, CommandError> {
+    Ok(revision.0 <= 1 || header.cluster != Some(query_cluster_id(global)?.to_string()))
 }
 
 /// Writes all keys of an export. With `replace`, also deletes all other keys under the export's prefix.
@@ -359,6 +385,7 @@ pub fn import(
     path: Option<&Path>,
     scope: &[u8],
     replace: bool,
+    ignores_clock: bool,
 ) -> Result<Exit, CommandError> {
     if path.is_none() && io::stdin().is_terminal() {
         return Err(CommandError::new(Exit::Usage, "give a file, pipe an export into this command, or use --etcd"));
@@ -391,12 +418,10 @@ pub fn import(
     }
 
     let mut reader = ExportReader::open(&file, path, scope)?;
-    let revision = raise_revision(store, reader.header.revision, scope).map_err(with_nothing_written_note)?;
-    // Lease ids of another cluster mean nothing here, so they are not looked up. The revision is tested first, because
-    // a cluster without any write may have no id yet.
-    if !file_leases.is_empty()
-        && (revision.0 <= 1 || reader.header.cluster != Some(query_cluster_id(global)?.to_string()))
-    {
+    let revision =
+        raise_revision(store, global, &reader.header, scope, ignores_clock).map_err(with_nothing_written_note)?;
+    // Lease ids of another cluster mean nothing here, so they are not looked up.
+    if !file_leases.is_empty() && is_of_other_cluster(global, &reader.header, revision)? {
         file_leases.clear();
     }
     let leases = BTreeMap::new();

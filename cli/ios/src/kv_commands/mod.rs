@@ -8,6 +8,7 @@ mod dump;
 pub mod etcd;
 mod exec;
 mod history;
+mod import_revision;
 mod leases;
 mod lists;
 mod operations;
@@ -87,7 +88,12 @@ fn dispatch(store: &Store, global: &Global, command: &KvCommand, value: &[u8]) -
             let prefix = prefix.as_ref().map_or(&b""[..], |prefix| prefix.as_bytes());
             point_in_time::resolve_revision(*at, store).and_then(|at| dump::export(store, global, prefix, at))
         }
-        KvCommand::Import { etcd: etcd @ Etcd { address: Some(url), .. }, replace, accept_loss, .. } => {
+        KvCommand::Import {
+            etcd: etcd @ Etcd { address: Some(url), .. }, replace, accept_loss, ignore_clock, ..
+        } => {
+            if !ignore_clock {
+                import_revision::check_clock(global)?;
+            }
             let existing_keys = match (replace, accept_loss) {
                 (false, _) => ExistingKeys::Reject,
                 (true, false) => ExistingKeys::Replace,
@@ -95,12 +101,13 @@ fn dispatch(store: &Store, global: &Global, command: &KvCommand, value: &[u8]) -
             };
             etcd::import(store, global, url, etcd, existing_keys)
         }
-        KvCommand::Import { file, replace, prefix, all, .. } => dump::import(
+        KvCommand::Import { file, replace, prefix, all, ignore_clock, .. } => dump::import(
             store,
             global,
             file.as_deref(),
             dump::import_scope(prefix.as_deref(), *replace, *all)?,
             *replace,
+            *ignore_clock,
         ),
         KvCommand::Txn { text } => transactions::run(store, global, text),
         KvCommand::Lease(command) => leases::run(store, global, command),

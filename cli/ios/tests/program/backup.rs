@@ -171,6 +171,30 @@ fn tokens_increase_and_lease_ids_differ_across_repeated_restores() {
 }
 
 #[test]
+fn an_export_that_is_imported_into_an_empty_cluster_lowers_no_fencing_token() {
+    let old_cluster = Cluster::start(1, "");
+    old_cluster.ios(&["put", "a", "1"]);
+    let export = old_cluster.root.path().join("export");
+    fs::write(&export, old_cluster.ios(&["export"])).unwrap();
+    old_cluster.ios(&["put", "a", "2"]);
+    let old_token = (0..3).map(|_| next_fencing_token(&old_cluster)).max().unwrap();
+
+    let new_cluster = Cluster::start(1, "");
+    assert_eq!(new_cluster.ios(&["import", path_str(&export)]), "1 key written\n");
+    let new_token = next_fencing_token(&new_cluster);
+    assert!((old_token + 1..LONG_REVISION_MIN).contains(&new_token), "{old_token}, then {new_token}");
+    let TextOutput { stderr, .. } = ios(&new_cluster, &["get", "a", "--at", &old_token.to_string()]);
+    assert!(stderr.contains("compacted"), "{stderr}");
+
+    // A store that has keys, and the exported cluster itself, keep their history.
+    new_cluster.ios(&["import", path_str(&export)]);
+    assert_eq!(new_cluster.ios(&["get", "a", "--at", &new_token.to_string()]), "1\n");
+    old_cluster.ios(&["delete", "a"]);
+    old_cluster.ios(&["import", path_str(&export)]);
+    assert_eq!(old_cluster.ios(&["get", "a", "--at", &old_token.to_string()]), "2\n");
+}
+
+#[test]
 fn a_backup_whose_revision_is_ahead_of_the_clock_is_restored_with_a_warning() {
     let old_cluster = Cluster::start(1, "");
     old_cluster.leader();

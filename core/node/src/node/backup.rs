@@ -17,7 +17,7 @@
 //!   the old cluster is the current one.
 //! - *No revision or id is issued twice.* A restored cluster starts counting at a reading of the clock, and on
 //!   average issues fewer than one number per tick. So a later restore starts above all numbers issued so far. This
-//!   relies on the clock of the first leader.
+//!   relies on the clock of the first leader, which waits while that clock precedes the time in the backup.
 //! - *Members of two versions agree.* A [`StartEntry`] has one form for each
 //!   [feature level](crate::configuration::feature_level), and each form has a fixed meaning. Competing leaders may
 //!   propose different forms, and again only the first in the log takes effect. A binary that cannot read a form never

@@ -20,6 +20,7 @@ pub mod backup;
 mod clocks;
 mod digests;
 mod downloads;
+mod early_clock;
 mod first_version;
 mod freshness;
 pub(crate) mod histogram;
@@ -939,14 +940,17 @@ impl<S: Service> Node<S> {
     fn execute_and_open_window(&mut self, out: &mut Vec<Output>) {
         loop {
             self.execute(out);
-            self.replica.is_execution_blocked = self.is_waiting_for_snapshot_memory() && self.has_execution_backlog();
+            self.replica.are_proposals_blocked = self.is_waiting_for_snapshot_memory() && self.has_execution_backlog();
             self.replica.set_version(self.machine.service().version());
             self.replica.set_state_bytes(self.machine.service().size());
             if !self.replica.wants_to_open_window() || self.wants_to_execute() {
                 break;
             }
             if let Origin::Waiting { highest } = self.origin() {
-                return self.replica.schedule_start_batch(highest, self.clocks.unix_ns);
+                if let Some(unix_ns) = self.time_for_revision() {
+                    self.replica.schedule_start_batch(highest, unix_ns);
+                }
+                return;
             }
             // Every cluster whose members have a capacity logs the capacities before its first request.
             let is_new_cluster = self.origin() == Origin::Empty && self.machine.capacities().is_empty();

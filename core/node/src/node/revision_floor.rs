@@ -4,6 +4,7 @@
 //! as fencing tokens. So the remaining cluster must continue above them. While its revision is below the *floor*, its
 //! leader proposes no client request. It proposes one batch of its own instead, which raises the revision to the
 //! leader's clock and compacts the history. Watches from earlier revisions then fail, and their clients start over.
+//! A leader whose clock is [too early](super::early_clock) waits.
 //!
 //! # Why it is safe
 //! - *Agreement.* The batch holds ordinary requests, which every version executes in the same way. The floor decides
@@ -31,11 +32,15 @@ impl<S: Service> Node<S> {
     #[cold]
     pub(super) fn enforce_revision_floor(&mut self, floor: Revision) {
         let floor = floor_for_revision(floor, self.machine.revision());
-        let target = first_number_from_clock(floor.0, self.clocks.unix_ns).map_or(floor, Revision);
+        let unix_ns = self.time_for_revision();
+        let target = unix_ns.and_then(|unix_ns| first_number_from_clock(floor.0, unix_ns)).map_or(floor, Revision);
         let requests =
             if self.machine.revision() < floor { self.machine.service().requests_to_skip_to(target) } else { None };
         if requests.is_none() {
             self.revision_floor = None;
+        } else if unix_ns.is_none() {
+            // Even an empty batch must wait, because it would record the early time in the state.
+            self.replica.are_proposals_blocked = true;
         }
         let origin = self.origin();
         self.replica.revision_raise =

@@ -135,6 +135,8 @@ pub struct Options {
     /// Whether the cluster was created by a takeover. While it has one member, that member reports all `addresses` to
     /// clients. Otherwise a client with the old endpoints would mistake it for an unrelated cluster.
     pub is_successor: bool,
+    /// Whether a leader derives a revision from its clock even if that precedes the time that is recorded in the state.
+    pub ignore_clock: bool,
     /// A node does not open if its state and history take more than this many bytes, because the operating system would
     /// kill it.
     pub opening_bytes_max: u64,
@@ -257,6 +259,7 @@ impl Default for Options {
             check_replay: false,
             replace_after: None,
             is_successor: false,
+            ignore_clock: false,
             opening_bytes_max: u64::MAX,
             startup_options: None,
         }

@@ -98,9 +98,9 @@ pub struct Replica {
     execution_delay: ExecutionDelay,
     /// Set by the node while the revision is below its floor. A leader then proposes this instead of client requests.
     pub(crate) revision_raise: Option<RevisionRaise>,
-    /// Set by the node while committed batches pile up, because their execution waits for a snapshot. A leader then
-    /// proposes nothing.
-    pub(crate) is_execution_blocked: bool,
+    /// Set by the node while a leader must propose nothing, for example because committed batches pile up while their
+    /// execution waits for a snapshot.
+    pub(crate) are_proposals_blocked: bool,
     fault: Option<Fault>,
     /// Set when this data directory must never vote again. The node takes the reason from here, and stores it on disk.
     pub(crate) quarantine_reason: Option<Quarantine>,
@@ -150,7 +150,7 @@ impl Replica {
             execution_delay: ExecutionDelay::new(last_stored),
             peer_evidence: PeerEvidence::new(votes),
             revision_raise: None,
-            is_execution_blocked: false,
+            are_proposals_blocked: false,
             fault: None,
             quarantine_reason: None,
         };

@@ -38,6 +38,11 @@ impl UnixTime {
         if self.is_known() { Self(self.0.saturating_add_signed(millis).max(1)) } else { self }
     }
 
+    /// Whether this time precedes `other` by more than [`UnixTime::TOLERANCE`].
+    pub fn is_clearly_before(self, other: UnixTime) -> bool {
+        other.since(self) > Self::TOLERANCE
+    }
+
     /// The time from `earlier` to `self`, or zero if that would be negative.
     pub fn since(self, earlier: UnixTime) -> Nanos {
         Nanos(NANOS_PER_MILLI).times(self.0.saturating_sub(earlier.0))

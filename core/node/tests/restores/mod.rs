@@ -3,8 +3,8 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Caller, Input, LeaseId, Nanos,
-    backup::{Restoration, RestoredLeases},
+    Caller, Input, LeaseId, Nanos, Options, Revision, UnixTime,
+    backup::{Restoration, RestoredLeases, first_number_from_clock},
     message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, Rejection},
     permissions::Action,
     service::{Machine, Permissions, Restorer, TimestampFilter, Watchable},
@@ -16,6 +16,8 @@ use iosdb_store::{
 
 const TTL: Nanos = Nanos::secs(10);
 const UNIX_NS: u64 = 1_900_000_000_000_000_000;
+/// A plausible time, but a day before [`UNIX_NS`].
+const EARLY_UNIX_NS: u64 = UNIX_NS - Nanos::secs(24 * 3600).0;
 
 fn user(name: &str) -> Caller {
     Caller::ANONYMOUS.with_user(name).unwrap()
@@ -41,22 +43,28 @@ fn old_cluster() -> Cluster {
 }
 
 fn restore_cluster(old: &mut Cluster) -> Cluster {
+    let mut cluster = start_restored(old, options(), [UNIX_NS; 3]);
+    leader(&mut cluster);
+    run_timeouts(&mut cluster, 1);
+    cluster
+}
+
+/// Starts three members from a backup of `old`, each with its time of day.
+fn start_restored(old: &mut Cluster, options: Options, clocks: [u64; 3]) -> Cluster {
     let (meta, snapshot) = copy_snapshot(old);
     let mut restorer = Restorer::begin_foreign(Machine::new(Store::default(), old.configuration.session_ttl()));
     restorer.feed(&BackupFilter::default().feed(&snapshot).unwrap()).unwrap();
     let backup = restorer.finish_backup(meta.index).unwrap();
-    let mut cluster = formatted(3, options());
-    for id in cluster.ids().iter() {
+    let mut cluster = formatted(3, options);
+    for (id, unix_ns) in cluster.ids().iter().zip(clocks) {
         let disk = Restoration::new(id, &cluster.configuration, backup.clone(), RestoredLeases::Keep, id.0.into());
         // The timestamp filter must be reset. If it kept a view of the old cluster, log time would stop in the rare
         // case that the new cluster has the same view.
         assert_eq!(disk.as_ref().unwrap().state().timestamp_filter(), TimestampFilter::ZERO);
         cluster.replace_disk(id, disk.unwrap());
         cluster.start(id).unwrap();
-        cluster.step(id, Input::TimeOfDay { unix_ns: UNIX_NS });
+        cluster.step(id, Input::TimeOfDay { unix_ns });
     }
-    leader(&mut cluster);
-    run_timeouts(&mut cluster, 1);
     cluster
 }
 
@@ -111,4 +119,65 @@ fn a_restored_cluster_rejects_old_sessions_and_revisions() {
         send_request(new, watch),
         ClientResponse::Rejected { rejection: Rejection::Compacted { .. }, .. }
     ));
+}
+
+/// A cluster of one whose data was written at [`UNIX_NS`].
+fn dated_cluster() -> Cluster {
+    let mut cluster = started(1, options());
+    set_clocks(&mut cluster, &[UNIX_NS]);
+    write(&mut cluster, Operation::put(b"key", b"value"));
+    cluster
+}
+
+fn set_clocks(cluster: &mut Cluster, clocks: &[u64]) {
+    for (id, unix_ns) in cluster.ids().iter().zip(clocks) {
+        cluster.step(id, Input::TimeOfDay { unix_ns: *unix_ns });
+    }
+}
+
+fn revision_at(unix_ns: u64) -> Revision {
+    Revision(first_number_from_clock(0, unix_ns).unwrap())
+}
+
+#[test]
+fn a_restored_cluster_waits_while_its_clocks_precede_the_data() {
+    let new = &mut start_restored(&mut dated_cluster(), options(), [EARLY_UNIX_NS; 3]);
+    run_timeouts(new, 10);
+    for node in new.nodes() {
+        assert!(node.origin().is_waiting());
+        assert_eq!(node.awaited_time_of_day(), Some(UnixTime::from_nanos(UNIX_NS)));
+    }
+    set_clocks(new, &[UNIX_NS; 3]);
+    assert!(write(new, Operation::put(b"key", b"new")) > revision_at(UNIX_NS));
+    assert!(new.nodes().all(|node| node.awaited_time_of_day().is_none()));
+}
+
+#[test]
+fn the_clocks_of_a_majority_replace_an_early_clock_of_the_first_leader() {
+    let clocks = [EARLY_UNIX_NS, UNIX_NS, UNIX_NS];
+    let new = &mut start_restored(&mut dated_cluster(), options(), clocks);
+    run_timeouts(new, 1);
+    set_clocks(new, &clocks);
+    assert_eq!(leader(new).id(), N0);
+    assert!(write(new, Operation::put(b"key", b"new")) > revision_at(UNIX_NS));
+}
+
+#[test]
+fn an_operator_can_let_a_restored_cluster_start_with_early_clocks() {
+    let new =
+        &mut start_restored(&mut dated_cluster(), Options { ignore_clock: true, ..options() }, [EARLY_UNIX_NS; 3]);
+    assert_eq!(write(new, Operation::put(b"key", b"new")), revision_at(EARLY_UNIX_NS).next());
+}
+
+#[test]
+fn a_raise_after_an_abandonment_waits_while_the_clock_precedes_the_data() {
+    let cluster = &mut dated_cluster();
+    let revision = leader(cluster).status().revision;
+    set_clocks(cluster, &[EARLY_UNIX_NS]);
+    cluster.step(N0, Input::RevisionFloor(revision_at(EARLY_UNIX_NS)));
+    run_timeouts(cluster, 10);
+    assert_eq!(leader(cluster).status().revision, revision);
+    set_clocks(cluster, &[UNIX_NS]);
+    run_timeouts(cluster, 1);
+    assert_eq!(leader(cluster).status().revision, revision_at(UNIX_NS));
 }

@@ -3,7 +3,7 @@
 use super::EventLoop;
 use crate::{
     directory::{DirectoryHandle, MetadataWriter},
-    revisions::long_revisions_warning,
+    revisions::{early_clock_warning, long_revisions_warning},
 };
 use iosdb_core::{
     Input, Time, UnixTime,
@@ -12,7 +12,7 @@ use iosdb_core::{
     links::{GatePolicy, LinkInput, Topology},
     service::Service,
 };
-use iosdb_net::clock::unix_ns;
+use iosdb_net::{LogLimiter, clock::unix_ns};
 use std::io;
 
 pub(crate) struct GateDriver {
@@ -26,6 +26,7 @@ pub(crate) struct GateDriver {
     is_joining: bool,
     /// Whether the warning about long revisions is still to be logged. It concerns only the clients of a gateway.
     may_warn_about_long_revisions: bool,
+    early_clock_log: LogLimiter,
 }
 
 impl GateDriver {
@@ -44,6 +45,7 @@ impl GateDriver {
             logged_condition: None,
             is_joining,
             may_warn_about_long_revisions: has_gateway,
+            early_clock_log: LogLimiter::default(),
         })
     }
 }
@@ -69,6 +71,11 @@ impl<S: Service> EventLoop<S> {
                 "this disk is a voter now; any earlier disk of this member is no longer needed, and may be \
                 destroyed"
             );
+        }
+        if let Some(warning) = early_clock_warning(self.node.awaited_time_of_day())
+            && self.gate.early_clock_log.record(now).is_some()
+        {
+            tracing::error!("{warning}");
         }
         if let Some(warning) = long_revisions_warning(self.node.status().revision.0)
             && std::mem::take(&mut self.gate.may_warn_about_long_revisions)

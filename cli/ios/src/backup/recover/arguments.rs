@@ -43,6 +43,9 @@ pub enum Recover {
         /// Needed only if that revision has 16 digits, or if the takeover ran on a machine whose clock was ahead
         #[arg(long, requires = "abandon")]
         revision: Option<u64>,
+        /// With --abandon: continue even if the clock of this machine precedes the member's last write
+        #[arg(long, requires = "abandon")]
+        ignore_clock: bool,
     },
     /// Prevent a stopped member from ever voting again, so that a new cluster can start from its data
     ///

@@ -52,7 +52,10 @@ use std::{
 pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
     match command {
         Recover::Takeover { data, loss } => takeover::run(global, data, loss),
-        Recover::Resume { data, abandon, revision } => {
+        Recover::Resume { data, abandon, revision, ignore_clock } => {
+            if abandon.is_some() && !ignore_clock {
+                takeover::check_clock_for_abandonment(global, data)?;
+            }
             takeover::resume(global, data, *abandon, Revision(revision.unwrap_or(0)))
         }
         Recover::Seal { data } => seal(global, data),

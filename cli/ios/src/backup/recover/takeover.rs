@@ -16,7 +16,7 @@ use iosdb_core::{
     Addresses, ClusterId, NodeId, Revision,
     lifecycle::{Metadata, TakeoverRejection},
     message::{PeerAddress, Quarantine},
-    recover::{RecoveryError, identity_in},
+    recover::{RecoveryError, SurvivingDisk, identity_in},
 };
 use iosdb_net::{
     BoundSocket, Port,
@@ -61,6 +61,7 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     let is_complete = takeover.survivor.missing.is_none();
     let report = json!({ "id": id.0, "taken_over": true, "revision": revision.0, "complete": is_complete });
     let former_roles = takeover.survivor.roles_after();
+    let recorded_time = takeover.survivor.written;
     takeover.commit(false, Store::add_ancestor).map_err(to_command_error)?;
     report_owner(data);
     let text = format!(
@@ -77,6 +78,9 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
         "members of the old cluster are quarantined when they contact this member. A site that is only cut off from \
          the network keeps accepting writes",
     );
+    if let Some(warning) = iosdb_server::early_clock_warning(recorded_time) {
+        print_notice(format_args!("warning: {warning}"));
+    }
     if let Some(warning) = iosdb_server::long_revisions_warning(revision.0) {
         print_notice(format_args!("warning: {warning}"));
     }
@@ -286,6 +290,24 @@ fn abandon(global: &Global, data: &Path, cluster: ClusterId, reported: Revision)
     }
     let text = format!("from its next start, this member ignores the cluster {cluster}");
     print_line(if is_json(global) { json!({ "resumed": true }).to_string() } else { text }).map(|()| Exit::Ok)
+}
+
+/// Fails if this machine's clock precedes the last write in `data`. The revision above which the cluster continues
+/// after `--abandon` comes from that clock.
+pub fn check_clock_for_abandonment(global: &Global, data: &Path) -> Result<(), CommandError> {
+    let file = connection::read_cluster_file(global)?;
+    let mut directory = open_data_directory(data)?;
+    let genesis = directory.genesis(&file.configuration);
+    // A directory that cannot be read has no recorded time. The member reports that error when it starts.
+    let disk = SurvivingDisk::read(&genesis, &file.options, Store::default(), &mut directory).ok();
+    let Some(problem) = iosdb_server::describe_early_clock(disk.and_then(|disk| disk.last_write_time())) else {
+        return Ok(());
+    };
+    let message = format!(
+        "nothing was abandoned, because {problem}. Fencing tokens could fall below those of the other cluster. Set \
+         the clock, and repeat this command. If the time in the data is wrong instead, add --ignore-clock"
+    );
+    Err(CommandError::new(Exit::NotDone, message))
 }
 
 fn print_consequences_of_abandonment() {

@@ -160,7 +160,7 @@ impl Replica {
         };
         if !self.member.paxos.has_recovered() {
             (leader.start_batch.is_some() && window_has_capacity(&self.member, leader)).then_some(NextProposal::Start)
-        } else if !window_has_capacity(&self.member, leader) || self.is_execution_blocked {
+        } else if !window_has_capacity(&self.member, leader) || self.are_proposals_blocked {
             None
         } else if leader.pending_capacities.is_some()
             && !self.revision_raise.as_ref().is_some_and(|raise| raise.is_first_entry)
@@ -208,7 +208,9 @@ impl Replica {
     /// full, for example, the proposal waits for an acceptance.
     pub(super) fn next_proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
         let leader = self.member.paxos.leader()?;
-        if !self.member.paxos.has_recovered() || !window_has_capacity(&self.member, leader) || self.is_execution_blocked
+        if !self.member.paxos.has_recovered()
+            || !window_has_capacity(&self.member, leader)
+            || self.are_proposals_blocked
         {
             return None;
         }
