@@ -123,6 +123,9 @@ impl Limits {
     }
 }
 
+/// A member that has been down, frozen or without a quorum for this long may have been left behind by a takeover.
+pub(crate) const ABSENCE_MIN: Nanos = Nanos::secs(2);
+
 /// The long time periods of a node. They are fields for the same reason as the limits: a simulated run lasts only
 /// seconds, so the simulator must shorten them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -523,6 +523,8 @@ impl Display for Input {
             Input::Quarantine(Some(reason)) => write!(f, "quarantine: {reason}"),
             Input::Quarantine(None) => f.write_str("end of quarantine"),
             Input::RevisionFloor(floor) => write!(f, "revision floor {floor}"),
+            Input::EnableSuccessorSearch => f.write_str("enable the search for a successor"),
+            Input::SuccessorSearchEnded { number } => write!(f, "end of search {number}"),
             Input::Transferring { peer } => write!(f, "transferring {peer}"),
             Input::TimeOfDay { unix_ns } => write!(f, "time of day {unix_ns}"),
             Input::DiskBlocked { blocked } => {

@@ -1,5 +1,6 @@
 //! Tests of whole nodes in memory. They share one binary, so that the generic node is compiled and linked only once.
 
+mod absences;
 mod availability;
 mod backups;
 mod callers;

@@ -78,6 +78,12 @@ pub enum Input {
     /// As leader, the node accepts no write until the revision is at least this high. The value is that of
     /// [`Metadata::revision_floor`](crate::lifecycle::Metadata::revision_floor).
     RevisionFloor(Revision),
+    /// From now on, the node confirms no write and no linearizable read while it has a
+    /// [pending search](crate::Node::pending_search) for a cluster that has taken its own over. The first search begins
+    /// at once. A driver with [`Links`](crate::links::Links) sends this input before any request or message.
+    EnableSuccessorSearch,
+    /// The links have completed the search with this number. Pass a quarantine that the search has caused first.
+    SuccessorSearchEnded { number: u64 },
 }
 
 /// An action that the node asks its driver to perform.

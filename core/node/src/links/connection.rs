@@ -112,6 +112,9 @@ impl Links {
         name: &str,
         addresses: Result<Vec<SocketAddr>, String>,
     ) {
+        if let DialTarget::Search(number) = target {
+            return self.search.dial_resolved(cx, number, name, &addresses.unwrap_or_default());
+        }
         if self.has_link_for(target) {
             return;
         }
@@ -183,6 +186,9 @@ impl Links {
     }
 
     fn record_failure(&mut self, cx: &mut Context<'_>, target: DialTarget, pause_from: Time, reason: String) {
+        if let DialTarget::Search(number) = target {
+            return self.search.end_attempt(cx.now, number);
+        }
         if self.has_link_for(target) {
             return;
         }

@@ -36,13 +36,23 @@ pub enum DialTarget {
     Member(NodeId),
     /// The [`Probe`] with this number. Numbers are not reused.
     Probe(u64),
+    /// A process that the [search for a successor](super::SearchRequest) probes. Numbers are not reused.
+    Search(u64),
 }
 
 impl DialTarget {
     pub fn member(self) -> Option<NodeId> {
         match self {
             Self::Member(peer) => Some(peer),
-            Self::Probe(_) => None,
+            Self::Probe(_) | Self::Search(_) => None,
+        }
+    }
+
+    /// The output that begins an attempt at `peer`.
+    pub(super) fn dial_or_resolve(self, peer: PeerAddress) -> LinkOutput {
+        match peer.address.parse() {
+            Ok(remote) => LinkOutput::Dial(Attempt { target: self, peer, remote }),
+            Err(_) => LinkOutput::Resolve { target: self, name: peer.address },
         }
     }
 }
@@ -129,10 +139,7 @@ impl Dial {
         }
         let peer = self.addresses[self.next_position()].clone();
         self.round.tried += 1;
-        match peer.address.parse() {
-            Ok(remote) => LinkOutput::Dial(Attempt { target, peer, remote }),
-            Err(_) => LinkOutput::Resolve { target, name: peer.address },
-        }
+        target.dial_or_resolve(peer)
     }
 
     /// Returns the pause before the next round, and lengthens the one after it.

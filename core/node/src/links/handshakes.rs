@@ -143,6 +143,9 @@ impl Links {
         target: DialTarget,
         response: &Handshake,
     ) -> Result<(), String> {
+        if let DialTarget::Search(number) = target {
+            self.search.record_response(cx.now, number, response);
+        }
         let DialTarget::Member(peer) = target else { return Err("the probe is done".to_owned()) };
         if response.is_starting() {
             return Err("the member is still starting".to_owned());

@@ -1,6 +1,6 @@
 //! The contract between [`Links`](super::Links) and a driver.
 
-use super::{Attempt, DialTarget, Topology};
+use super::{Attempt, DialTarget, SearchRequest, Topology};
 use crate::{
     ids::NodeId,
     interface::Input,
@@ -35,6 +35,9 @@ pub enum LinkInput {
     Newcomer { peer: NodeId, start: Start, rejection: Option<Box<PeerMessage>> },
     /// [`Gate::observe`](crate::lifecycle::Gate::observe) has returned this peer.
     Disconnect { peer: NodeId },
+    /// The node has a [pending search](crate::Node::pending_search) that the links have
+    /// [not begun](super::Links::has_begun_search).
+    Search(SearchRequest),
     /// Pass it about once a second, after the topology.
     CheckCertificates,
     /// The [deadline](super::Links::deadline) has passed.

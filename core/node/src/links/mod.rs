@@ -19,6 +19,7 @@
 //! | `hello` | whether an accepted connection becomes a link, or replaces one |
 //! | `admission` | which certificates may claim which ids |
 //! | `hints` | when to try an address that another member has reported |
+//! | `search` | where a member that returns looks for a successor, and for how long |
 //!
 //! *Safety.* The protocol tolerates the loss of any connection, so these rules affect only how soon members meet. The
 //! node relies on two things. The messages between a link's `up` and `down` come from one connection, in order. And
@@ -32,6 +33,7 @@ mod hello;
 mod hints;
 mod interface;
 mod policy;
+mod search;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -40,6 +42,7 @@ pub use connection::{KEEPALIVE_AFTER, TCP_TIMEOUT, UNIDENTIFIED_MAX};
 pub use dialer::{Attempt, DialTarget};
 pub use interface::{HostCheck, LinkEvent, LinkInput, LinkOutput, NoTls, SocketId, Tls, is_protocol_message};
 pub use policy::{GatePolicy, HandshakeLog, HandshakePolicy, LISTENING_TIME};
+pub use search::SearchRequest;
 pub use topology::{LinkSettings, Topology};
 
 use crate::{
@@ -54,6 +57,7 @@ use connection::{Connection, DialStage, State};
 use dialer::Dialer;
 use handshakes::PendingHandshakes;
 use hints::AddressHints;
+use search::Search;
 
 /// The connections of one member to the other members and to learners.
 pub struct Links {
@@ -70,6 +74,7 @@ pub struct Links {
     links: BTreeMap<NodeId, SocketId>,
     pending: PendingHandshakes,
     hints: AddressHints,
+    search: Search,
 }
 
 /// What the driver provides for one step.
@@ -104,6 +109,7 @@ impl Links {
             links: BTreeMap::new(),
             pending: PendingHandshakes::default(),
             hints: AddressHints::new(settings.listens_on),
+            search: Search::default(),
         }
     }
 
@@ -126,11 +132,13 @@ impl Links {
             LinkInput::Closed { socket, reason } => self.close(cx, socket, &reason),
             LinkInput::Newcomer { peer, start, rejection } => self.respond_to_newcomer(cx, peer, start, rejection),
             LinkInput::Disconnect { peer } => self.disconnect(cx, peer),
+            LinkInput::Search(request) => self.begin_search(now, request),
             LinkInput::CheckCertificates => self.check_certificates(cx),
             LinkInput::Wake => {
                 self.dialer.dial_due(now, cx.out);
                 self.close_expired(cx);
                 self.exchange_hints(cx);
+                self.search.wake(cx);
             }
         }
     }
@@ -138,7 +146,7 @@ impl Links {
     /// The time at which the driver must pass [`LinkInput::Wake`].
     pub fn deadline(&self) -> Option<Time> {
         let timeouts = self.connections.values().filter_map(Connection::deadline);
-        timeouts.chain(self.dialer.deadline()).chain(self.hints.deadline()).min()
+        timeouts.chain(self.dialer.deadline()).chain(self.hints.deadline()).chain(self.search.deadline()).min()
     }
 
     /// The socket on which the node's messages to `peer` are sent.

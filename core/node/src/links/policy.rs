@@ -48,7 +48,7 @@ impl<N: NodeState> HandshakePolicy for GatePolicy<'_, N> {
     fn greet(&self, target: DialTarget, address: &str) -> Option<Handshake> {
         Some(match target {
             DialTarget::Member(peer) => self.gate.greet_member(self.node, peer),
-            DialTarget::Probe(_) => self.gate.greet_address(self.node, address),
+            DialTarget::Probe(_) | DialTarget::Search(_) => self.gate.greet_address(self.node, address),
         })
     }
 

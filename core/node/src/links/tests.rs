@@ -2,10 +2,11 @@
 
 use super::{connection::CONNECT_TIMEOUT, *};
 use crate::{
-    Addresses, Nanos,
+    Addresses, ClusterId, Nanos,
     lifecycle::{Contact, Probe},
+    message::MemberState,
 };
-use alloc::{format, string::ToString, vec};
+use alloc::{collections::VecDeque, format, string::ToString, vec};
 use core::net::SocketAddr;
 
 const PEER: NodeId = NodeId(0);
@@ -184,4 +185,98 @@ fn a_protocol_message_on_a_link_is_only_passed_to_the_node() {
         assert_eq!(outputs, [LinkOutput::Node(Input::Peer { from: PEER, message })]);
         assert_eq!(member.links.deadline(), None);
     }
+}
+
+const CLUSTER: Option<ClusterId> = Some(ClusterId(7));
+
+impl Member {
+    fn request_search(&mut self, learners: &[&str]) {
+        let learners = learners.iter().map(|address| PeerAddress { address: address.to_string(), is_https: None });
+        self.step(LinkInput::Search(SearchRequest { number: 1, cluster: CLUSTER, learners: learners.collect() }));
+    }
+
+    /// Runs until the search ends, and returns its duration and the addresses that it has dialed. `respond` gives the
+    /// behavior of an address at some time: no response, a closed port, or a handshake.
+    fn run_search(&mut self, respond: impl Fn(&str, Nanos) -> Option<Option<Handshake>>) -> (Nanos, Vec<String>) {
+        let began_at = self.now;
+        let mut dialed = Vec::new();
+        loop {
+            let mut outputs = VecDeque::from(self.wait_for_deadline());
+            while let Some(output) = outputs.pop_front() {
+                match output {
+                    LinkOutput::Node(Input::SuccessorSearchEnded { number: 1 }) => {
+                        return (self.now.since(began_at), dialed);
+                    }
+                    LinkOutput::Resolve { target: target @ DialTarget::Search(_), name } => {
+                        outputs.extend(self.step(LinkInput::Resolved { target, addresses: resolve(&name), name }));
+                    }
+                    LinkOutput::Dial(attempt @ Attempt { target: DialTarget::Search(_), .. }) => {
+                        let address = attempt.remote.to_string();
+                        self.perform_attempt(attempt, respond(&address, self.now.since(began_at)));
+                        dialed.push(address);
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    fn perform_attempt(&mut self, attempt: Attempt, behavior: Option<Option<Handshake>>) {
+        self.next_socket += 1;
+        let socket = SocketId(self.next_socket);
+        self.step(LinkInput::Dialed { attempt, socket: Ok(socket) });
+        match behavior {
+            None => {}
+            Some(None) => _ = self.step(LinkInput::Closed { socket, reason: "refused".into() }),
+            Some(Some(response)) => {
+                self.step(LinkInput::Connected { socket });
+                self.step(LinkInput::Secured { socket });
+                let message = PeerMessage::ClusterQuery(Box::new(response.into_message()));
+                self.step(LinkInput::Frame { socket, message });
+            }
+        }
+    }
+}
+
+fn handshake_in(state: MemberState) -> Handshake {
+    Handshake { node: PEER, cluster: CLUSTER, state, ..Handshake::default() }
+}
+
+#[test]
+fn a_search_dials_all_addresses_at_once_even_of_a_linked_member_and_waits_for_a_second() {
+    let mut member = Member::with_peer(&["http://10.0.1.1:1", "http://unknown:1", "http://both:1"]);
+    let link = member.complete_next_attempt();
+    member.request_search(&["10.0.5.1:1"]);
+    let (duration, dialed) = member.run_search(|_, _| None);
+    assert_eq!(dialed, ["10.0.1.1:1", "10.0.5.1:1", "10.0.8.1:1", "10.0.9.1:1"]);
+    assert_eq!(duration, Nanos::secs(1));
+    assert_eq!(member.links.socket_of(PEER), Some(link));
+}
+
+#[test]
+fn a_search_ends_as_soon_as_each_member_has_responded_or_has_only_closed_ports() {
+    let mut member = Member::with_peer(&["http://10.0.1.1:1", "http://10.0.2.1:1"]);
+    member.request_search(&["10.0.5.1:1"]);
+    let (duration, _) = member.run_search(|address, _| match address {
+        "10.0.1.1:1" => None,
+        "10.0.2.1:1" => Some(Some(handshake_in(MemberState::Voter))),
+        _ => Some(None),
+    });
+    assert_eq!(duration, Nanos::ZERO);
+}
+
+#[test]
+fn a_search_waits_for_the_outcome_of_a_takeover_but_not_for_ever() {
+    let duration_with = |respond: &dyn Fn(u64) -> Option<Handshake>| {
+        let mut member = Member::with_peer(&["http://10.0.1.1:1"]);
+        member.request_search(&[]);
+        member.run_search(|_, elapsed| Some(respond(elapsed.0 / 1_000_000))).0
+    };
+    let rejected_takeover = |millis| match millis {
+        ..2000 => Some(handshake_in(MemberState::TakingOver)),
+        2000..2300 => None,
+        _ => Some(handshake_in(MemberState::Voter)),
+    };
+    assert_eq!(duration_with(&rejected_takeover), Nanos::millis(2300));
+    assert_eq!(duration_with(&|_| Some(handshake_in(MemberState::TakingOver))), Nanos::secs(5));
 }

@@ -14,6 +14,7 @@
 //! So the node returns that output first. The driver performs it and wakes the node again. The node then executes the
 //! batch while disks and peers work.
 
+mod absence;
 mod announcements;
 mod availability;
 pub mod backup;
@@ -65,7 +66,8 @@ use crate::{
     },
     time::{Nanos, Time, unix_time::UnixTime},
 };
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use absence::Absences;
+use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 use announcements::Announcements;
 use availability::Availability;
 pub use availability::{Unavailability, Unavailable};
@@ -153,6 +155,8 @@ pub struct Node<S> {
     quarantine: Option<(Quarantine, Option<Ticket>)>,
     /// See [`Input::RevisionFloor`]. `None` once the revision has reached the floor.
     revision_floor: Option<Revision>,
+    /// `None` unless the driver has sent [`Input::EnableSuccessorSearch`].
+    absences: Option<Box<Absences>>,
     /// The latest time passed in by the driver. It never goes back, even if the driver's time does.
     now: Time,
     clocks: clocks::Clocks,
@@ -297,6 +301,7 @@ impl<S: Service> Node<S> {
             phase: if quarantine.is_some() { Phase::Quarantined } else { Phase::Opening },
             quarantine,
             revision_floor: None,
+            absences: None,
             now,
             clocks: clocks::Clocks::default(),
             rng,
@@ -352,6 +357,7 @@ impl<S: Service> Node<S> {
             return self.read_clock(now, unix_ns, out);
         }
         self.measure_execution(now, matches!(input, Input::Wake));
+        self.notice_pause(now);
         self.now = self.now.max(now);
         if self.phase == Phase::Stopped {
             return out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)));
@@ -370,9 +376,12 @@ impl<S: Service> Node<S> {
             Input::Peer { from, message } => self.receive(out, from, message),
             Input::Transferring { peer } if self.participates() => {
                 self.with_context(out, |replica, context| replica.record_bulk_transfer(context, peer));
+                self.record_contact(peer);
             }
             Input::Quarantine(reason) => self.set_quarantine(out, reason),
             Input::RevisionFloor(floor) => self.revision_floor = self.revision_floor.max(Some(floor)),
+            Input::EnableSuccessorSearch => self.enable_successor_search(),
+            Input::SuccessorSearchEnded { number } => self.end_search(out, number),
             Input::Newcomer(hello) if self.participates() => {
                 self.with_context(out, |replica, context| {
                     replica.peer_evidence.newcomer_hello_received(context, &replica.member, &hello)
@@ -453,12 +462,13 @@ impl<S: Service> Node<S> {
             || self.machine.service().has_garbage()
             || self.serves_reads() && !self.ready_reads.is_empty()
             || participates && self.watches.wants_iteration()
-            || participates && self.wants_to_execute() && !self.is_waiting_for_snapshot_memory()
+            || participates && self.wants_to_execute() && !self.is_execution_held()
             || participates && self.replica.wants_iteration(self.now, expiries)
         {
             return Some((self.now, Timer::EndOfIteration));
         }
         let replica_due = participates.then(|| self.replica.deadline(self.now, expiries));
+        let replica_due = Time::earlier(replica_due, self.contact_deadline().filter(|_| participates));
         let watches_due = if participates { self.watches.deadline(self.replica.member.timeout()) } else { None };
         // A node that shuts down waits for its disk for one election timeout at most.
         let disk_wait_start = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
@@ -716,6 +726,7 @@ impl<S: Service> Node<S> {
         }
         if self.participates() {
             self.with_context(out, |replica, context| replica.wake(context));
+            self.keep_contact(out);
             self.after_input(out, false);
         }
         let is_urgent = self.has_urgent_output();
@@ -757,12 +768,10 @@ impl<S: Service> Node<S> {
         let has_batches = matches!(message, PeerMessage::Accept { .. } | PeerMessage::Entries { .. });
         if self.is_forbidden_change(&message) {
             out.push(Output::Event(NodeEvent::Ignored(Ignored::Unsolicited)));
-        } else if has_batches
-            && (self.is_iteration_long() || self.is_waiting_for_snapshot_memory())
-            && self.has_execution_backlog()
+        } else if has_batches && (self.is_iteration_long() || self.is_execution_held()) && self.has_execution_backlog()
         {
             // Dropping the message is safe, because any message may be lost. Each loop iteration shortens the backlog
-            // or advances the snapshot, and the batches are sent again.
+            // or advances the snapshot, a search ends soon, and the batches are sent again.
             Output::emit_limit_reached(out, Limit::LogMemoryBytes);
         } else if let PeerMessage::Clock(reading) = &message
             && self.participates()
@@ -774,7 +783,10 @@ impl<S: Service> Node<S> {
             self.availability.observe(from, &message, self.replica.member.leader());
             let received = self.inbox.receive(from, message);
             self.with_context(out, |replica, context| replica.receive(context, received));
-            self.reply_with_reported_results(out);
+            self.record_contact(from);
+            if !self.is_searching() {
+                self.reply_with_reported_results(out);
+            }
         } else {
             out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)));
         }
@@ -845,6 +857,7 @@ impl<S: Service> Node<S> {
         if !defers_execution {
             self.execute_and_open_window(out);
         }
+        self.replica.are_proposals_blocked |= self.is_searching();
         if let Some(floor) = self.revision_floor {
             self.enforce_revision_floor(floor);
         }
@@ -864,7 +877,9 @@ impl<S: Service> Node<S> {
         );
         let progress = self.record_freshness();
         self.update_availability(out, progress);
-        self.collect_reads(out);
+        if !self.is_searching() {
+            self.collect_reads(out);
+        }
         self.announce_members(out);
         if self.replica.quarantine_reason.is_some() {
             let reason = self.replica.quarantine_reason.take();
@@ -899,6 +914,12 @@ impl<S: Service> Node<S> {
     /// Whether committed batches wait for execution. False if the state was lost.
     fn wants_to_execute(&self) -> bool {
         self.applied < self.replica.member.log().commit_index() && !self.replica.member.paxos().has_lost_state()
+    }
+
+    /// Whether committed batches have to wait, for a snapshot or for the search for a successor.
+    #[inline]
+    fn is_execution_held(&self) -> bool {
+        self.is_waiting_for_snapshot_memory() || self.is_searching()
     }
 
     /// Whether more than [`INLINE_APPLY_MAX`] committed commands wait for execution.
@@ -975,7 +996,7 @@ impl<S: Service> Node<S> {
             if self.pauses_execution() {
                 return Output::emit_limit_reached(out, Limit::WorkPerStep);
             }
-            if self.is_waiting_for_snapshot_memory() {
+            if self.is_execution_held() {
                 return;
             }
             let index = self.applied.next();

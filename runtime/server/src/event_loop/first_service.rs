@@ -25,7 +25,7 @@ impl<S: Service> EventLoop<S> {
         // A member that was added without `--learner` is expected to become a voter, so wait for its promotion.
         let awaits_vote =
             || self.node.membership().reservations.get(&self.node.id()).is_some_and(|reservation| reservation.promotes);
-        if self.node.is_catching_up() || !self.node.votes() && awaits_vote() {
+        if self.node.is_catching_up() || self.node.pending_search().is_some() || !self.node.votes() && awaits_vote() {
             return;
         }
         let now = self.clock.now();

@@ -9,7 +9,7 @@ use iosdb_core::{
     Input, Time, UnixTime,
     diagnosis::conditions::{QUARANTINED, REFUSED},
     lifecycle::{Gate, Metadata},
-    links::{GatePolicy, LinkInput, Topology},
+    links::{GatePolicy, LinkInput, SearchRequest, Topology},
     service::Service,
 };
 use iosdb_net::{LogLimiter, clock::unix_ns};
@@ -131,6 +131,16 @@ impl<S: Service> EventLoop<S> {
     pub(super) fn sync_links_with_quarantine(&mut self, now: Time) {
         if self.peers.links().topology().is_isolated != self.node.quarantine().is_some() {
             self.update_topology(now);
+        }
+    }
+
+    /// Lets the links search for a successor, if the node has begun to wait for that.
+    pub(super) fn begin_pending_search(&mut self, now: Time) {
+        if let Some(number) = self.node.pending_search()
+            && !self.peers.links().has_begun_search(number)
+        {
+            let request = SearchRequest::of(number, &self.gate.gate, &self.node);
+            self.peers.step(now, LinkInput::Search(request), &mut self.state.inputs);
         }
     }
 

@@ -181,7 +181,7 @@ impl<S: Service> EventLoop<S> {
         clients.hand_over_to_workers(&mut workers);
         let state = LoopState {
             budget: Budget::default(),
-            inputs: VecDeque::new(),
+            inputs: VecDeque::from([Input::EnableSuccessorSearch]),
             has_backlog: false,
             watch_counts: Cell::new((WatchCounts::default(), Time::ZERO)),
             has_skipped_clients: false,
@@ -499,6 +499,11 @@ impl<S: Service> EventLoop<S> {
             let report = self.report(now);
             self.monitor.check(now, &report, self.usage().rejections);
             self.event_log.check(now, &self.monitor, &report);
+        }
+        // This comes last, so that slow work in this iteration does not use up the time of the search.
+        if self.node.pending_search().is_some() {
+            let now = self.clock.now();
+            self.begin_pending_search(now);
         }
         self.event_log.observe_node(now, &self.node);
         None

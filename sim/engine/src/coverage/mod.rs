@@ -217,6 +217,8 @@ coverage_points! {
     FurtherClusterHasGhost = "further_cluster_has_ghost",
     /// A cluster acknowledges a write after an operator has abandoned a takeover in its favor.
     WriteAfterAbandonment = "write_after_abandonment",
+    /// A member starts, continues after a pause or hears a peer again, while it can reach a successor of its cluster.
+    MemberReturnsAfterTakeover = "member_returns_after_takeover",
     /// A new connection replaces an existing link between two members.
     LinkReplaced = "link_replaced",
     /// A state is restored from an archive: from a full backup and segments of later changes.

@@ -106,6 +106,8 @@ pub(crate) enum Substream {
     FleetClients = 176,
     /// Whether the operator of a fleet makes conflicting decisions.
     Decisions,
+    /// Whether members of a fleet are frozen or cut off during a takeover, and then return.
+    ReturningMembers,
     /// Whether a seed of a mixed sweep has the profile `import`.
     Import = 180,
 }

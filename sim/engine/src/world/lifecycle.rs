@@ -373,6 +373,9 @@ impl World {
             return false;
         }
         self.cover_resume(id);
+        if self.scenario.is_fleet {
+            self.record_end_of_pause(id);
+        }
         self.notify_workloads(WorldEvent::MemberResumed(id));
         self.emit(Kind::Slowed(id));
         if self.is_traced() {

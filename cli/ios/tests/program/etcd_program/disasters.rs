@@ -374,3 +374,21 @@ fn a_cluster_manager_can_force_a_takeover_twice_in_a_row() {
     let _survivor = hosts.start(0, &[0], FORCE);
     hosts.await_log(0, "--force-new-cluster was rejected");
 }
+
+#[test]
+fn a_member_in_conflict_that_starts_before_it_is_added_joins_without_a_restart() {
+    let hosts = Hosts::new();
+    let [_first, _second, lost] = hosts.start_cluster();
+    drop(lost);
+    hosts.remove_directory(2);
+    let conflicting = hosts.start(2, &ALL, "");
+    hosts.await_quarantine(2);
+    drop(conflicting);
+
+    let _waiting = hosts.start(2, &ALL, "--initial-cluster-state existing");
+    hosts.await_log(2, "etcdctl member remove");
+    hosts.call(0, "cluster/member/remove", r#"{"ID": 3}"#);
+    hosts.await_log(2, "Add this member to the cluster first");
+    hosts.call(0, "cluster/member/add", &json!({ "peerURLs": hosts.advertised_peer_urls(2) }).to_string());
+    assert!(hosts.write_count(2) >= 3);
+}

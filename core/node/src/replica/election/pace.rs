@@ -99,11 +99,15 @@ impl Replica {
         if (is_slow || is_stuck) && interval.times(PING_FACTOR) >= timeout
             || interval >= timeout.times(PING_FACTOR) && self.waiting_connections().next().is_some()
         {
-            self.member.paces.pinged_at = context.now;
-            let is_candidate = matches!(self.member.paxos.role(), Role::Candidate(_));
-            let ping = Ping { incarnation: self.member.incarnation, sent: context.now, is_candidate };
-            context.send(self.member.links.verified(), PeerMessage::Ping(ping));
+            self.ping_peers(context);
         }
+    }
+
+    pub(crate) fn ping_peers(&mut self, context: &mut StepContext) {
+        self.member.paces.pinged_at = context.now;
+        let is_candidate = matches!(self.member.paxos.role(), Role::Candidate(_));
+        let ping = Ping { incarnation: self.member.incarnation, sent: context.now, is_candidate };
+        context.send(self.member.links.verified(), PeerMessage::Ping(ping));
     }
 
     fn measure_own_sync(&mut self, context: &StepContext) {

@@ -53,7 +53,13 @@ pub(super) fn lifecycle_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     if has_conflicting_decisions {
         writer.decide_in_conflict();
     }
-    for _ in u64::from(disturbs_bootstrap) + u64::from(has_conflicting_decisions)..*writer.rng.pick(&[1, 1, 2]) {
+    let has_returning_members =
+        !has_conflicting_decisions && Sampler::substream(seed, Substream::ReturningMembers).one_in(6);
+    if has_returning_members {
+        writer.return_after_takeover();
+    }
+    let disasters = [disturbs_bootstrap, has_conflicting_decisions, has_returning_members].map(u64::from).iter().sum();
+    for _ in disasters..*writer.rng.pick(&[1, 1, 2]) {
         writer.advance_time(500, 2000);
         match writer.rng.range(0, 14) {
             0 => writer.rebuild_one_by_one(),
@@ -248,6 +254,22 @@ impl PlanWriter<'_> {
         self.sometimes_linger();
     }
 
+    /// All members but one are frozen, or cut off from each other, and that one takes over. Then the others return at
+    /// about the same time, and may still have their links and their leader.
+    fn return_after_takeover(&mut self) {
+        let members = self.members.clone();
+        let (survivor, others) = members.split_first().expect("there is a member");
+        self.advance_time(1500, 4000);
+        let absence = self.rng.range(LISTEN_MILLIS, 7000);
+        let returns_at = self.now + absence;
+        let fault = self.pick_text(&["pause", "pause", "isolate"]);
+        self.for_each_machine(others, &format!("{fault} @ for={absence}ms"), 20);
+        self.advance_time(0, 500);
+        self.take_over(survivor);
+        self.now = returns_at;
+        self.advance_time(1000, 3000);
+    }
+
     fn sometimes_linger(&mut self) {
         if self.rng.coin() {
             self.now += LINGER_MILLIS;
@@ -292,14 +314,16 @@ impl PlanWriter<'_> {
         self.advance_time(LISTEN_MILLIS, 8000);
     }
 
-    /// All voters are lost, and a learner takes over. Then the voters return.
+    /// All voters are lost or cut off, and a learner takes over. Then the voters return.
     fn take_over_on_learner(&mut self) {
         let spare = self.spare.clone();
         self.for_each_machine(std::slice::from_ref(&spare), "add-learner @;start @ existing", 0);
         self.advance_time(2000, 7000);
-        self.write_line("crash all power");
+        let fault = self.pick_text(&["crash all power", "partition @ | rest"]);
+        self.write_line(fault.replace('@', &spare));
         self.write_line(format!("takeover {spare}"));
         self.advance_time(LISTEN_MILLIS, 5000);
+        self.write_line("heal");
         self.for_each_machine(&self.members.clone(), "restart @", 300);
         self.sometimes_linger();
     }

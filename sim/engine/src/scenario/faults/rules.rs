@@ -22,7 +22,7 @@ pub(super) fn check_mode(action: &Action, scenario: &Scenario) -> Result<(), Str
             check::require(scenario.is_fleet, || "this needs the line \"lifecycle\"".into())
         }
         "wait" | "expect leader" | "crash" | "crash all" | "restart" | "resume" | "partition" | "isolate" | "cut"
-        | "heal" | "wipe" | "copy" | "restore" | "clone" => Ok(()),
+        | "heal" | "wipe" | "copy" | "restore" | "clone" | "pause" => Ok(()),
         _ => check::require(!scenario.is_fleet, || "this does not work with the line \"lifecycle\"".into()),
     }
 }

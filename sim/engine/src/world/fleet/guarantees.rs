@@ -242,6 +242,16 @@ impl World {
         lineage.abandonments.iter().any(is_pending) && !self.directory_history(machine_id).has_followed_since_resume
     }
 
+    pub(super) fn has_abandoned_any_cluster(&self) -> bool {
+        !self.fleet.lineage.abandonments.is_empty()
+    }
+
+    /// A process that was paused has had no contact meanwhile.
+    pub(super) fn forget_periods_of_contact(&mut self, machine_id: NodeId) {
+        let contacts = &mut self.driver(machine_id).contacts;
+        *contacts = ProcessContacts { copy_of: contacts.copy_of, ..ProcessContacts::default() };
+    }
+
     // ---- Causes of quarantines and exits.
 
     /// Whether the member on this machine may go into quarantine because of the cluster `other`.
@@ -322,7 +332,7 @@ impl World {
     }
 
     /// Whether the directory on `machine_id` has had a fellow member on `other`, which was not removed afterwards.
-    fn is_fellow(&self, machine_id: NodeId, other: NodeId) -> bool {
+    pub(super) fn is_fellow(&self, machine_id: NodeId, other: NodeId) -> bool {
         let removed_at = self.fleet.lineage.removed_at.get(&other);
         let linked_at = self.machine(machine_id).image.directory.contacts.fellows.get(&other);
         // A removed member keeps its links for a while.

@@ -1,14 +1,16 @@
 //! The driver of a process's [`Links`] and of its [`Gate`]. It performs their outputs on the simulated sockets.
 
 use super::{
-    FleetStep, STEP_TIME,
+    Driver, FleetStep, STEP_TIME,
     sockets::{Frame, resolve},
 };
 use crate::{system_under_test::AnyService, world::World};
 use iosdb_core::{
     Addresses, Input, Node, NodeId, Time,
     lifecycle::{Gate, Metadata, Probe},
-    links::{GatePolicy, HandshakeLog, LinkEvent, LinkInput, LinkOutput, LinkSettings, Links, NoTls, Topology},
+    links::{
+        GatePolicy, HandshakeLog, LinkEvent, LinkInput, LinkOutput, LinkSettings, Links, NoTls, SearchRequest, Topology,
+    },
     message::Handshake,
 };
 use std::collections::{BTreeMap, VecDeque};
@@ -195,6 +197,17 @@ impl World {
         }
         self.update_topology(machine_id);
         self.step_links(machine_id, LinkInput::CheckCertificates);
+    }
+
+    /// Lets the links search for a successor, if the node has begun to wait for that.
+    pub(super) fn begin_pending_search(&mut self, machine_id: NodeId) {
+        if let Some(node) = self.node_at(machine_id)
+            && let Some(number) = node.pending_search()
+            && let Some(Driver { gate: Some(gate), port: Some(port), .. }) = &self.machine(machine_id).driver
+            && !port.links.has_begun_search(number)
+        {
+            self.step_links(machine_id, LinkInput::Search(SearchRequest::of(number, gate, node)));
+        }
     }
 
     pub(super) fn update_topology(&mut self, machine_id: NodeId) {

@@ -25,6 +25,7 @@
 //! | `procedures` | the commands that an operator can run |
 //! | `advice` | the oracle for the remedies |
 //! | `guarantees` | the oracles for what users need after a disaster |
+//! | `returns` | the oracle for members that return after a takeover |
 //! | `rules` | the oracles for reads, quarantines and links |
 
 mod advice;
@@ -35,6 +36,7 @@ mod operator;
 mod polls;
 mod probes;
 mod procedures;
+mod returns;
 mod rules;
 mod seats;
 mod sockets;
@@ -152,6 +154,7 @@ struct Driver {
     recovery_before_bootstrap: Option<Box<Recovered>>,
     contacts: guarantees::ProcessContacts,
     observed: rules::ProcessObservations,
+    returns: returns::ProcessReturns,
 }
 
 /// An item that the fleet has put into the event queue.
@@ -204,6 +207,10 @@ impl World {
     }
 
     pub(super) fn run_fleet_step(&mut self, (machine_id, incarnation): (NodeId, IncarnationNumber), step: FleetStep) {
+        let process = &mut self.processes[usize::from(machine_id.0)];
+        if process.paused {
+            return process.deferred_events.push(Scheduled::Fleet { node: (machine_id, incarnation), step });
+        }
         match step {
             FleetStep::Arrive { socket, message_id, frame } => self.on_frame_arrival(socket, message_id, *frame),
             _ if self.incarnation_of(machine_id) != incarnation || !self.has_process(machine_id) => {}
@@ -225,6 +232,7 @@ impl World {
         self.driver(machine_id).ticks += 1;
         self.check_machine(machine_id);
         self.check_guarantees(machine_id);
+        self.track_successors(machine_id);
         let is_second = self.driver(machine_id).ticks.is_multiple_of(TICKS_PER_SECOND);
         self.check_advice(machine_id, is_second);
         self.maintain_sockets(machine_id);

@@ -17,7 +17,10 @@ impl World {
     pub(super) fn feed_input(&mut self, machine_id: NodeId, input: Input) {
         match input {
             _ if self.node_at(machine_id).is_none() => {}
-            Input::Peer { from, message } => self.receive_peer_message(from, machine_id, message),
+            Input::Peer { from, message } => {
+                self.record_peer_message(machine_id);
+                self.receive_peer_message(from, machine_id, message);
+            }
             // The cluster will skip more revisions than the history of the clients can list.
             Input::RevisionFloor(_) if self.is_in_scenario_cluster(machine_id) => {
                 self.stop_clients();
@@ -46,6 +49,7 @@ impl World {
         for input in link_inputs {
             self.step_links(machine_id, input);
         }
+        self.begin_pending_search(machine_id);
     }
 
     /// Passes an input to the links once the current step is over, because the links may step the node again.

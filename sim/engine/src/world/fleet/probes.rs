@@ -74,6 +74,11 @@ impl World {
     ) {
         let number = connection.0 - FIRST_CONNECTION;
         let key = format!("{PROBE_PREFIX}{number}");
+        if let ClientResponse::Registered { .. } | ClientResponse::Written { .. } | ClientResponse::Read { .. } =
+            response
+        {
+            self.check_acknowledgement(machine_id);
+        }
         match *response {
             ClientResponse::Registered { session, .. } => {
                 let write = Body::Write {

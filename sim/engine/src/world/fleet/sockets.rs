@@ -76,8 +76,11 @@ impl Frame {
 }
 
 impl World {
+    /// A pause freezes the whole machine, so that not even its kernel responds.
     pub(super) fn are_connected(&self, first: NodeId, second: NodeId) -> bool {
-        !self.network.is_blocked(first.0, second.0) && !self.network.is_blocked(second.0, first.0)
+        let is_paused = |machine_id: NodeId| self.processes[usize::from(machine_id.0)].paused;
+        let is_blocked = |from: NodeId, to: NodeId| self.network.is_blocked(from.0, to.0) || is_paused(from);
+        !is_blocked(first, second) && !is_blocked(second, first)
     }
 
     /// The machine of a socket, and the machine at the other end of its connection.
@@ -120,6 +123,7 @@ impl World {
             !is_in_second_network && [machine_id, to].iter().any(|end| self.machine(*end).has_lost_network);
         // An attempt across a partition fails at once. That costs about as much time as the retries of a real kernel.
         if machine_id == to || self.links_at(to).is_none() || has_lost_network || !self.are_connected(machine_id, to) {
+            self.track_successors(machine_id);
             return self.step_links(machine_id, LinkInput::Dialed { attempt, socket: Err("no connection".into()) });
         }
         let number = self.fleet.sockets.len();

@@ -472,6 +472,10 @@ impl World {
                 self.feed_input(machine_id, Input::Quarantine(quarantine));
                 self.check_opened(machine_id);
                 self.observe_members(machine_id, true);
+                self.feed_input(machine_id, Input::EnableSuccessorSearch);
+                if self.node_at(machine_id).is_some() {
+                    self.record_return(machine_id);
+                }
             }
         }
     }
