@@ -149,7 +149,7 @@ fn guard(observations: &Observations<'_>, mut problem: Problem) -> Problem {
     if let Some(Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) = quarantine
         && remedy.last_resorts.contains(&LastResort::Resume)
     {
-        if observations.has_leader_in(other.cluster) {
+        if observations.has_leader_in(other.cluster) || observations.has_quorum_in(other.cluster) {
             remedy.last_resorts.retain(|last_resort| *last_resort != LastResort::Resume);
         } else if observations.blind_spot_in(other.cluster).is_some() {
             remedy.blind_spot = Some(BlindSpot::OtherCluster);

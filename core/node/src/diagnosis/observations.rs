@@ -202,6 +202,15 @@ impl<'a> Observations<'a> {
         self.leader_id_in(cluster).is_some()
     }
 
+    /// Whether the members of `cluster` that respond can elect a leader, as they do shortly after a restart.
+    pub(super) fn has_quorum_in(&self, cluster: Option<ClusterId>) -> bool {
+        let voters = self.reports_in(cluster).filter(|report| takes_part(&report.status) && report.forks.is_empty());
+        let voters = voters.map(|report| report.status.node).collect();
+        let spec = self.newest_report_in(cluster).and_then(|report| report.spec.clone());
+        spec.and_then(|spec| Configuration::new(spec).ok())
+            .is_some_and(|known| known.quorums().has_both_quorums(voters))
+    }
+
     /// Whether some member is in contact with a leader. If so, a quorum is running, because a leader without a quorum
     /// steps down.
     pub fn has_leader(&self) -> bool {
