@@ -4,6 +4,7 @@ use crate::{
     batch::Batch,
     configuration::{Change, Configuration, Reservation, address::Addresses, feature_level},
     ids::{DataDirectoryId, Epoch, Index, NodeId},
+    outline::Outline,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -17,6 +18,8 @@ use alloc::{collections::BTreeMap, vec::Vec};
 pub struct ConfigurationHistory {
     current: EpochConfiguration,
     next: Option<EpochConfiguration>,
+    /// Empty below [`feature_level::COPIES_FEATURE_LEVEL`], because earlier versions cannot read it from a snapshot.
+    pub(crate) outline: Outline,
 }
 
 /// The configuration of one epoch, and the first index that it governs.
@@ -91,7 +94,7 @@ impl EpochConfiguration {
 impl ConfigurationHistory {
     /// The history of an empty log.
     pub fn new(genesis: Configuration) -> Self {
-        Self { current: EpochConfiguration::genesis(genesis), next: None }
+        Self { current: EpochConfiguration::genesis(genesis), next: None, outline: Outline::default() }
     }
 
     /// Extends the prefix by the committed batch at `index`.
@@ -99,6 +102,9 @@ impl ConfigurationHistory {
     pub fn observe(&mut self, index: Index, batch: &Batch) {
         if self.next.is_some() || batch.is_change() || batch.feature_level() > self.current.level {
             self.observe_change(index, batch);
+        }
+        if self.feature_level() >= feature_level::COPIES_FEATURE_LEVEL {
+            self.outline.observe(index, batch);
         }
     }
 
@@ -184,7 +190,7 @@ impl ConfigurationHistory {
         let current = epochs.next()??;
         let next = epochs.next().map_or(Some(None), |next| next.map(Some))?;
         let is_ordered = next.as_ref().is_none_or(|next| next.first > current.first);
-        (is_ordered && epochs.next().is_none()).then_some(Self { current, next })
+        (is_ordered && epochs.next().is_none()).then_some(Self { current, next, outline: Outline::default() })
     }
 }
 

@@ -48,6 +48,7 @@ mod log;
 pub mod message;
 mod node;
 mod options;
+mod outline;
 mod paxos;
 mod quorum;
 mod ram;

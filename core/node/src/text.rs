@@ -102,6 +102,7 @@ impl Display for NodeEvent {
             NodeEvent::Corrupted { file } => write!(f, "Corrupted {file}"),
             NodeEvent::SnapshotLost { index } => write!(f, "SnapshotLost {index}"),
             NodeEvent::StateDropped { index } => write!(f, "StateDropped {index}"),
+            NodeEvent::LogIncomparable { commit_index } => write!(f, "LogIncomparable {commit_index}"),
             NodeEvent::Restored { index, state_hash } => write!(f, "Restored {index} state={state_hash:016x}"),
             NodeEvent::Receiving { from, index, number } => write!(f, "Receiving {index} from={from} number={number}"),
             NodeEvent::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),

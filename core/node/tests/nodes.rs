@@ -7,6 +7,7 @@ mod callers;
 mod capacities;
 mod changes;
 mod clocks;
+mod copies;
 mod divergence;
 mod downloads;
 mod false_peers;

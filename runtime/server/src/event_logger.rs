@@ -68,6 +68,7 @@ kinds! {
     SnapshotTaken "snapshot_taken",
     SnapshotLost "snapshot_lost",
     StateDropped "state_dropped",
+    LogIncomparable "log_incomparable",
     BatchUnreadable "batch_unreadable",
     Corrupted "damaged",
     Restored "restored",

@@ -373,7 +373,7 @@ fn open<S: Service + Send>(
         registered.map_err(system_error("poll a listening socket"))?;
     }
     clients.open();
-    let disk = Disk::start(&mut directory, config.persistence, &waker, &metrics)
+    let disk = Disk::start(&mut directory, config.persistence, config.options.aside_bytes_max(), &waker, &metrics)
         .map_err(system_error("start a disk thread"))?;
     let workers = Workers::start(limits.threads, member_status(&node, &disk, clock.now()), &waker, new_clients);
     let workers = workers.map_err(system_error("start a worker thread"))?;

@@ -12,7 +12,7 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-/// A trace event, for logs, metrics and the simulator's checks. No behaviour depends on it.
+/// A trace event, for logs, metrics and the simulator's checks. No behaviour of a node depends on it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum NodeEvent {
     /// The node has read its disk.
@@ -271,6 +271,12 @@ pub enum NodeEvent {
     /// The node is in quarantine. If the reason is one that is recorded in the identity file, that record is durable by
     /// now.
     Quarantined(crate::message::Quarantine),
+    /// A peer's snapshot is about to replace a log that cannot be compared with it. The driver should keep the current
+    /// files, before it performs the next write of the identity file.
+    LogIncomparable {
+        /// The commit index of the log that is replaced.
+        commit_index: Index,
+    },
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

@@ -177,7 +177,7 @@ impl<S: Service> Node<S> {
                 }
                 true
             }
-            _ => self.finish_restore(meta),
+            _ => self.finish_restore(out, meta),
         }
     }
 

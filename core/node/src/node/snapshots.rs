@@ -17,10 +17,12 @@ use super::{
 };
 use crate::{
     configuration::feature_level::LARGE_CAPACITY_FEATURE_LEVEL,
+    history::ConfigurationHistory,
     ids::Index,
     interface::{FileId, NodeEvent, Output},
     journal::{BlockRead, SnapshotMeta},
     limits::Limit,
+    outline::LogComparison,
     replica::{Replica, catch_up::snapshot::SnapshotEvent},
     service::{
         Service,
@@ -197,18 +199,33 @@ impl<S: Service> Node<S> {
         self.incoming = Some(Incoming::Restoring(Restorer::begin(&self.machine, &self.config.configuration)));
     }
 
-    /// Returns whether the blocks make up the state that `meta` describes.
+    /// Returns whether the blocks make up the state that `meta` describes, and that state may replace this member's.
     #[inline(never)]
-    pub(super) fn finish_restore(&mut self, meta: &SnapshotMeta) -> bool {
+    pub(super) fn finish_restore(&mut self, out: &mut Vec<Output>, meta: &SnapshotMeta) -> bool {
         let restorer = self.incoming.take().and_then(Incoming::into_restorer);
         let restored = restorer.and_then(|restorer| restorer.finish(meta.index, meta.state_hash).ok());
-        self.restored = restored.filter(|(_, history)| history.feature_level() <= self.config.options.level);
+        self.restored = restored.filter(|(_, history)| {
+            history.feature_level() <= self.config.options.level && self.check_history(out, meta, history)
+        });
         if let Some((machine, history)) = &self.restored {
             self.started_snapshot_revision = machine.revision();
             self.journal.require_feature_level(history.feature_level());
             self.journal.finalize_snapshot();
         }
         self.restored.is_some()
+    }
+
+    /// Returns false if the log behind a received snapshot contradicts this member's log. If the logs cannot be
+    /// compared, reports that before the snapshot is finalized, so that the driver can keep the files that it replaces.
+    fn check_history(&mut self, out: &mut Vec<Output>, meta: &SnapshotMeta, history: &ConfigurationHistory) -> bool {
+        let comparison =
+            self.with_context(out, |replica, context| replica.compare_with_snapshot(context, meta, history));
+        let commit_index = self.replica.member.log().commit_index();
+        let may_have_only_copy = self.votes() && commit_index > Index::ZERO && !self.origin().is_waiting();
+        if comparison == LogComparison::Unknown && may_have_only_copy {
+            out.push(Output::Event(NodeEvent::LogIncomparable { commit_index }));
+        }
+        comparison != LogComparison::Forked
     }
 
     /// Handles a snapshot that has become durable. If the snapshot came from a peer and is ahead of the applied state,

@@ -7,7 +7,7 @@
 //! | the snapshot | 9 | the [capacity](crate::configuration::capacity): 8 for the state and its history, 1 for sessions and tables |
 //! | the next snapshot | 9 | the same |
 //! | the log | 8 | [`JournalOptions::log_bytes`](crate::JournalOptions::log_bytes) |
-//! | a log that no snapshot can shorten yet, users, the file system | 6 | |
+//! | a log that no snapshot can shorten yet, files that were set aside, users, the file system | 6 | [`Options::aside_bytes_max`], in part |
 //!
 //! Older snapshots that clients are still downloading may use whatever the two snapshots leave of their 18 parts.
 
@@ -17,6 +17,11 @@ impl Options {
     /// The disk space for all snapshots together. `None` without a disk budget.
     pub(crate) fn snapshot_files_bytes_max(&self) -> Option<u64> {
         self.journal.log_bytes.map(|log_bytes| (log_bytes / 8).saturating_mul(18))
+    }
+
+    /// The disk space for files that a driver [sets aside](crate::NodeEvent::LogIncomparable).
+    pub fn aside_bytes_max(&self) -> u64 {
+        self.journal.log_bytes.map_or(u64::MAX, |log_bytes| log_bytes / 2)
     }
 
     /// Lowers the capacity and the journal's sizes to what fits into `bytes` of disk space.

@@ -44,7 +44,7 @@ impl<P: BackupPartFilter> BackupFilter<P> {
             let Some(part) = rest.get(..length) else { break };
             let is_kept = !core::mem::replace(&mut self.has_head, true)
                 || match classify_snapshot_part(part) {
-                    SnapshotPart::Session | SnapshotPart::Capacities => false,
+                    SnapshotPart::Session | SnapshotPart::Capacities | SnapshotPart::Outline => false,
                     SnapshotPart::Service(part) => self.parts.should_keep(part),
                     SnapshotPart::Other => true,
                 };

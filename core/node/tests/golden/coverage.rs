@@ -20,6 +20,7 @@ names!(EVENTS, NodeEvent {
     ReadQueued { .. }, Repaired { .. }, LogRepaired {}, Fetching { .. }, Retransmitted { .. },
     ForwardQueued { .. }, ForwardProposed { .. }, Widened { .. }, Reassigned { .. }, QuorumReadConfirmed { .. },
     SnapshotBegun { .. }, SnapshotTaken { .. }, SnapshotLost { .. }, BatchUnreadable { .. },
+    LogIncomparable { .. },
     Restored { .. }, Receiving { .. },
     Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
     Entered { .. }, ReadIndexServed { .. }, DiskFull { .. }, Slow { .. }, Shed {},

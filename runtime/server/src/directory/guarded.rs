@@ -13,7 +13,7 @@
 use super::Owner;
 use rustix::{
     fs::{
-        Access, AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, Stat, accessat, fstat, mkdirat, openat,
+        Access, AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, Stat, accessat, fstat, linkat, mkdirat, openat,
         renameat, renameat_with, statat, unlinkat,
     },
     io::{Errno, retry_on_intr},
@@ -191,6 +191,11 @@ impl GuardedPath {
 
     pub(super) fn rename(&self, new: &Self) -> io::Result<()> {
         Ok(retry_on_intr(|| renameat(self.parent(), &self.name, new.parent(), &new.name))?)
+    }
+
+    /// Creates a hard link. A symbolic link is not followed.
+    pub(super) fn link(&self, new: &Self) -> io::Result<()> {
+        Ok(retry_on_intr(|| linkat(self.parent(), &self.name, new.parent(), &new.name, AtFlags::empty()))?)
     }
 
     pub(super) fn remove(&self, flags: AtFlags) -> io::Result<()> {

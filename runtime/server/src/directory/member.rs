@@ -42,7 +42,7 @@ pub enum DirectoryState {
 #[derive(Debug)]
 pub struct MemberDirectory {
     data: PathBuf,
-    directory_handle: DirectoryHandle,
+    pub(super) directory_handle: DirectoryHandle,
     lock: Option<File>,
 }
 

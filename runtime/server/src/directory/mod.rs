@@ -15,6 +15,7 @@
 //! directory, the member uses it but logs a warning. Root may work in the directory of another user:
 //! see [`GuardedPath`].
 
+mod aside;
 mod directory_handle;
 mod member;
 mod metadata;
@@ -24,6 +25,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use aside::AsideStore;
 pub(crate) use directory_handle::DirectoryHandle;
 pub use guarded::GuardedPath;
 pub use member::{DirectoryState, MemberDirectory};
@@ -302,6 +304,11 @@ impl Directory {
         let files = names.iter().filter_map(|name| self.directory_handle.stat(parse_file_name(LOG, name)?).ok());
         let seconds = files.filter_map(|file| u64::try_from(file.st_mtime).ok()).max();
         UnixTime(seconds.unwrap_or(0).saturating_mul(1000))
+    }
+
+    /// The place for files that are set aside. They may take `budget_bytes` of disk space.
+    pub(crate) fn aside_store(&self, budget_bytes: u64) -> AsideStore {
+        AsideStore { member: self.member.directory_handle.clone(), disk: self.directory_handle.clone(), budget_bytes }
     }
 
     /// The handle through which the directory's files are opened.

@@ -28,7 +28,7 @@ pub use persistence::Persistence;
 pub(crate) use sync_times::SyncTimes;
 
 use crate::{
-    directory::Directory,
+    directory::{AsideStore, Directory},
     metrics::{Counter, Gauge, Histogram, Registry, duration_histogram, seconds},
 };
 use health::DiskHealth;
@@ -39,7 +39,7 @@ use iosdb_net::clock::Clock;
 use mio::Waker;
 use std::{
     collections::VecDeque,
-    io,
+    io, mem,
     sync::{
         Arc,
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
@@ -52,7 +52,13 @@ use watch::{WatcherHandle, has_stalled};
 /// Delay before a failed operation is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-type DiskJob = (OpId, DiskAction);
+struct DiskJob {
+    op: OpId,
+    action: DiskAction,
+    /// Where to set the member's files aside before the action.
+    aside_store: Option<AsideStore>,
+}
+
 /// The result of an operation. For a write, it includes the duration.
 type Completion = (OpId, DiskResult, Option<Nanos>);
 
@@ -74,6 +80,9 @@ pub(crate) struct Disk {
     log_bytes: Counter,
     pending_operations: Gauge,
     watch: WatcherHandle,
+    aside_store: AsideStore,
+    /// Whether the next write of the identity file has to wait until the files are set aside.
+    must_set_aside: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,6 +107,7 @@ impl Disk {
     pub(crate) fn start(
         directory: &mut Directory,
         persistence: Persistence,
+        aside_bytes_max: u64,
         waker: &Arc<Waker>,
         registry: &Registry,
     ) -> io::Result<Self> {
@@ -136,6 +146,8 @@ impl Disk {
             outstanding: Vec::new(),
             health: files.health().clone(),
             times: SyncTimes::default(),
+            aside_store: directory.aside_store(aside_bytes_max),
+            must_set_aside: false,
         })
     }
 
@@ -161,6 +173,11 @@ impl Disk {
         self.watch.missing.try_iter()
     }
 
+    /// Keeps the current files of the member, before the next write of the identity file makes them obsolete.
+    pub fn set_files_aside(&mut self) {
+        self.must_set_aside = true;
+    }
+
     /// Passes an operation to a worker.
     pub fn submit(&mut self, now: Time, op: OpId, action: DiskAction) {
         let file = action.file();
@@ -177,10 +194,12 @@ impl Disk {
         }
         self.outstanding.push((op, file, kind));
         self.pending_operations.set(self.outstanding.len() as u64);
+        let writes_identity = matches!(action, DiskAction::Write { file: FileId::Identity, .. });
+        let aside_store = (writes_identity && mem::take(&mut self.must_set_aside)).then(|| self.aside_store.clone());
         let worker = self.worker(kind);
         worker.busy_since.get_or_insert(now);
         let jobs = worker.jobs.as_ref().expect("a job queue is closed only when `Disk` is dropped");
-        jobs.send((op, action)).expect("a worker runs until its job queue is closed");
+        jobs.send(DiskJob { op, action, aside_store }).expect("a worker runs until its job queue is closed");
     }
 
     /// The next completed operation, if any.
@@ -229,7 +248,10 @@ impl Worker {
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             let mut clock = Clock::default();
             let mut backlog = VecDeque::new();
-            while let Some((op, action)) = backlog.pop_front().or_else(|| queue.recv().ok()) {
+            while let Some(DiskJob { op, action, aside_store }) = backlog.pop_front().or_else(|| queue.recv().ok()) {
+                if let Some(store) = aside_store {
+                    set_aside(&files, &store);
+                }
                 let started_at = clock.now();
                 let Some(result) = perform_until_accepted(&files, &action, &queue, &mut backlog) else { return };
                 let duration = matches!(action, DiskAction::Write { .. }).then(|| clock.now().since(started_at));
@@ -241,6 +263,17 @@ impl Worker {
             }
         })?;
         Ok(Self { jobs: Some(jobs), thread: Some(thread), busy_since: None })
+    }
+}
+
+/// A failure does not stop the member, because a fork is rare, and the cluster may need this member's vote.
+fn set_aside(files: &Files, store: &AsideStore) {
+    const PROBLEM: &str = "cannot compare this member's log with the snapshot that replaces it. If a member was started \
+        from an old copy of its disk, the log may hold writes that the cluster has lost";
+    let written_segment = files.health().state().written_segment;
+    match store.add(written_segment) {
+        Ok(path) => tracing::warn!("{PROBLEM}. The old files are kept in {}, and may be deleted", path.display()),
+        Err(error) => tracing::warn!("{PROBLEM}. The old files cannot be kept: {error}"),
     }
 }
 
@@ -300,7 +333,7 @@ mod tests {
         let mut directory = Directory::open(root.path()).unwrap();
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), Token(0)).unwrap());
-        let disk = Disk::start(&mut directory, Persistence::Dsync, &waker, &Registry::default()).unwrap();
+        let disk = Disk::start(&mut directory, Persistence::Dsync, u64::MAX, &waker, &Registry::default()).unwrap();
         Fixture { root, _directory: directory, poll, disk }
     }
 

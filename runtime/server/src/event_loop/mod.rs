@@ -591,6 +591,7 @@ impl<S: Service> EventLoop<S> {
                     self.event_log.observe_node_event(&event, &self.node);
                     members_changed |= matches!(event, NodeEvent::Entered { .. } | NodeEvent::Installed { .. });
                     match event {
+                        NodeEvent::LogIncomparable { .. } => self.disk.set_files_aside(),
                         NodeEvent::Slow { .. } => self.slow_log.log_requests(*step_started_at, now, &event),
                         NodeEvent::Opened { .. } | NodeEvent::Entered { .. } => {
                             log_shortened_heartbeat(self.node.shortened_heartbeat());

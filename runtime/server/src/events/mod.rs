@@ -209,6 +209,10 @@ impl EventLog {
                     format!("found that its file {file} is corrupted or missing"),
                 );
             }
+            NodeEvent::LogIncomparable { .. } => {
+                let text = "could not compare its log with another member's snapshot before it loaded that snapshot";
+                self.record("repair", INFO, text.into())
+            }
             NodeEvent::Installed { .. } => {
                 self.record("repair", INFO, "caught up by loading a snapshot from another member".into())
             }

@@ -306,6 +306,9 @@ impl Narrator {
             NodeEvent::StateDropped { index } => {
                 format!("{node} drops its state from memory, to load a snapshot up to index {index}.")
             }
+            NodeEvent::LogIncomparable { .. } => {
+                format!("{node} cannot compare its log with a snapshot, and sets its files aside.")
+            }
             NodeEvent::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
             NodeEvent::BatchUnreadable { index } => format!("{node} cannot read its batch at index {index}."),
             NodeEvent::Corrupted { file } => format!("{node} finds that its {file} is corrupted, and replaces it."),

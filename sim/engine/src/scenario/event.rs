@@ -342,6 +342,7 @@ impl EventKind {
             | NodeEvent::HandingOver { .. }
             | NodeEvent::Reassigned { .. }
             | NodeEvent::SnapshotLost { .. }
+            | NodeEvent::LogIncomparable { .. }
             | NodeEvent::BatchUnreadable { .. }
             | NodeEvent::Corrupted { .. }
             | NodeEvent::Restored { .. }

@@ -44,6 +44,7 @@ fn counter_of(node_event: &NodeEvent) -> Option<Counter> {
         | NodeEvent::SnapshotBegun { .. }
         | NodeEvent::Slow { .. }
         | NodeEvent::LimitReached(_)
+        | NodeEvent::LogIncomparable { .. }
         | NodeEvent::BatchUnreadable { .. }
         | NodeEvent::Corrupted { .. }
         | NodeEvent::Admin { .. }

@@ -302,6 +302,11 @@ impl CatchUp {
         self.snapshots.receiving.is_some()
     }
 
+    /// The peer whose snapshot this replica is receiving.
+    pub(crate) fn snapshot_sender(&self) -> Option<NodeId> {
+        self.snapshots.receiving.as_ref().map(|receiving| receiving.from)
+    }
+
     /// The next event of the transfer that the node has not seen.
     pub fn take_snapshot_event(&mut self) -> Option<SnapshotEvent> {
         self.snapshots.pending_events.pop_front()

@@ -5,8 +5,12 @@
 //! `Hello`, `Prepare`, `Fetch`, and both directions of every exchange that confirms a read carry the sender's
 //! [`Prefix`]. A receiver that is not behind compares it with its own log before it acts. If they differ, the receiver
 //! processes nothing more from that link, and repeatedly sends `Forked`, so that the peer does the same. So no read is
-//! confirmed across a fork, and neither side overwrites its own writes with fetched entries or a snapshot. A prefix
-//! that ends in the compacted part of the log cannot be compared.
+//! confirmed across a fork, and neither side overwrites its own writes with fetched entries or a snapshot.
+//!
+//! A prefix that ends in the compacted part of the receiver's log cannot be compared, and its sender is offered a
+//! snapshot. So the sender compares its log with the snapshot's [outline](crate::outline) before it installs the
+//! snapshot. If that is impossible too, it installs the snapshot, but first has the driver set its files aside. Only
+//! committed entries can be compared: an entry that a member has merely accepted may be replaced without any fork.
 //!
 //! A member goes into quarantine if the only leader that it hears from is a voter on the other side. A side that has a
 //! leader continues. The quarantined member retires its data directory, because after a restart the other side may have
@@ -20,9 +24,12 @@
 
 use super::PeerEvidence;
 use crate::{
+    history::ConfigurationHistory,
     ids::{DataDirectoryId, NodeId, NodeSet},
     interface::{Ignored, NodeEvent},
+    journal::SnapshotMeta,
     message::{PeerMessage, Prefix, Quarantine},
+    outline::LogComparison,
     quorum::QuorumSystem,
     replica::{Replica, step_context::StepContext},
 };
@@ -48,7 +55,43 @@ impl Replica {
         Prefix { index, hash }: Prefix,
     ) -> bool {
         let Some(hash) = self.member.log().hash_at(index).filter(|own_hash| *own_hash != hash) else { return false };
-        self.peer_evidence.forks.insert(peer, Prefix { index, hash });
+        self.record_fork(context, peer, disk, Prefix { index, hash });
+        true
+    }
+
+    /// Compares this member's log with a snapshot that it has received completely, and whose log has this `history`.
+    /// After a fork, the link to the sender is not used until it reconnects.
+    pub(crate) fn compare_with_snapshot(
+        &mut self,
+        context: &mut StepContext,
+        meta: &SnapshotMeta,
+        history: &ConfigurationHistory,
+    ) -> LogComparison {
+        let log = self.member.log();
+        let (comparison, index) = match log.hash_at(meta.index) {
+            Some(hash) if hash == meta.log_hash => (LogComparison::Consistent, meta.index),
+            Some(_) => (LogComparison::Forked, meta.index),
+            None => (log.history().outline.compare(&history.outline), log.commit_index()),
+        };
+        if comparison == LogComparison::Forked
+            && let Some(hash) = log.hash_at(index)
+            && let Some(sender) = self.catch_up.snapshot_sender()
+        {
+            self.record_fork(context, sender, self.member.links.linked_disk(sender), Prefix { index, hash });
+        }
+        comparison
+    }
+
+    /// Records that the log of `peer` contradicts `own_prefix`.
+    #[cold]
+    fn record_fork(
+        &mut self,
+        context: &mut StepContext,
+        peer: NodeId,
+        disk: Option<DataDirectoryId>,
+        own_prefix: Prefix,
+    ) {
+        self.peer_evidence.forks.insert(peer, own_prefix);
         // The log of a learner says nothing about a member that has the same id.
         if let Some(disk) = disk
             && self.member.links.voting_disk(peer) == Some(disk)
@@ -60,7 +103,6 @@ impl Replica {
         }
         self.member.links.mark_unverified(peer);
         self.peer_evidence.report_forks(context);
-        true
     }
 
     /// Drops a message from a peer on the other side of a fork. A heartbeat may send this member into quarantine.

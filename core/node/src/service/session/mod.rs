@@ -177,13 +177,14 @@ enum SnapshotStage {
 
 /// The first byte of each part of a snapshot.
 #[derive(Clone, Copy)]
-enum PartTag {
+pub(super) enum PartTag {
     Session = 1,
     Reply = 2,
     Service = 3,
     Origin = 4,
     Ended = 5,
     Capacities = 6,
+    Outline = 7,
 }
 
 /// The kind of a snapshot part.
@@ -192,6 +193,8 @@ pub enum SnapshotPart<'a> {
     Session,
     /// The capacities of the voters.
     Capacities,
+    /// The outline of the log up to the snapshot.
+    Outline,
     /// A part of the service, with its bytes.
     Service(&'a [u8]),
     Other,
@@ -203,6 +206,7 @@ pub fn classify_snapshot_part(part: &[u8]) -> SnapshotPart<'_> {
         Some((tag, _)) if *tag == PartTag::Session as u8 || *tag == PartTag::Reply as u8 => SnapshotPart::Session,
         Some((tag, _)) if *tag == PartTag::Ended as u8 => SnapshotPart::Session,
         Some((tag, _)) if *tag == PartTag::Capacities as u8 => SnapshotPart::Capacities,
+        Some((tag, _)) if *tag == PartTag::Outline as u8 => SnapshotPart::Outline,
         Some((tag, rest)) if *tag == PartTag::Service as u8 => SnapshotPart::Service(rest),
         _ => SnapshotPart::Other,
     }

@@ -321,7 +321,7 @@ fn snapshot_parts_are_classified_and_an_aborted_snapshot_leaves_nothing_behind()
         kinds.extend((!part.is_empty()).then(|| match classify_snapshot_part(&part) {
             SnapshotPart::Session => "session",
             SnapshotPart::Service(_) => "service",
-            SnapshotPart::Capacities | SnapshotPart::Other => "other",
+            SnapshotPart::Capacities | SnapshotPart::Outline | SnapshotPart::Other => "other",
         }));
         part.clear();
     }

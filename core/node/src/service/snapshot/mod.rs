@@ -7,8 +7,8 @@
 //! ```
 //! The first part is the *head*: the index, the log time, the configuration at that index, and the next configuration
 //! if it is already logged. Each configuration includes the ids of its members' data directories and their addresses,
-//! if a configuration change has specified them. The head is followed by the sessions with their replies, and then by
-//! the service's parts.
+//! if a configuration change has specified them. The head is followed by the [outline](crate::outline) of the log, if
+//! there is one, by the sessions with their replies, and then by the service's parts.
 //!
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
 //! same bytes, and a transfer started by one of them can be finished by another. Two different
@@ -17,14 +17,18 @@
 //!
 //! A received stream may come from a corrupted disk or a faulty peer. A part is processed only once it is complete, and
 //! the state is used only if its hash is the expected one. Every part contributes to that hash, except for the
-//! configurations that follow the cluster's first configuration. Those configurations are covered by the snapshot's
+//! outline and the configurations that follow the cluster's first configuration. Those are covered by the snapshot's
 //! checksum.
 
-use super::{Captured, Machine, Service, session::TimestampFilter};
+use super::{
+    Captured, Machine, Service,
+    session::{PartTag, TimestampFilter},
+};
 use crate::{
     configuration::{Change, Configuration, ConfigurationSpec},
     history::ConfigurationHistory,
     ids::Index,
+    outline::Outline,
     time::Time,
 };
 use alloc::vec::Vec;
@@ -68,6 +72,11 @@ impl Head {
     }
 }
 
+fn read_outline(encoded: &[u8], index: Index) -> Result<Outline, SnapshotError> {
+    let (outline, rest) = postcard::take_from_bytes::<Outline>(encoded).map_err(|_| SnapshotError)?;
+    if outline.is_valid_at(index) && rest.is_empty() { Ok(outline) } else { Err(SnapshotError) }
+}
+
 /// Produces the snapshot of a [`Machine`]. The machine itself remembers which keys are already in the snapshot, so each
 /// call must pass the same machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,6 +106,13 @@ impl Snapshotter {
             part.extend_from_slice(&head);
             Captured::Returned
         });
+        if !history.outline.is_empty() {
+            push_part(&mut stream, |part| {
+                part.push(PartTag::Outline as u8);
+                postcard::to_extend(&history.outline, part).expect("plain values encode");
+                Captured::Returned
+            });
+        }
         Self { index, state_hash: machine.state_hash(), stream, has_ended: false }
     }
 
@@ -198,8 +214,10 @@ impl<S: Service> Restorer<S> {
                 return Err(SnapshotError);
             }
             let Some(part) = rest.get(..length) else { break };
-            if self.history.is_some() {
-                if !self.machine.restore(part) {
+            if let Some(history) = &mut self.history {
+                if let Some(encoded) = part.strip_prefix(&[PartTag::Outline as u8]) {
+                    history.outline = read_outline(encoded, self.machine.applied())?;
+                } else if !self.machine.restore(part) {
                     return Err(SnapshotError);
                 }
             } else {

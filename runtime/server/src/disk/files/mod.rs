@@ -183,9 +183,17 @@ impl Files {
     /// space.
     fn create(&self, id: FileId, size: u64, head: &[u8]) -> io::Result<()> {
         self.evict(id);
+        if self.size_if_shared(id).is_some() {
+            self.directory_handle.remove(id)?;
+        }
         self.write_new_file(id, size, head).inspect_err(|_| self.discard(id))?;
         self.health.state().expected_files.insert(id);
         Ok(())
+    }
+
+    /// The size of a file that has another name too, for example because it was set aside. It must not be overwritten.
+    fn size_if_shared(&self, id: FileId) -> Option<u64> {
+        self.directory_handle.stat(id).ok().filter(|stat| stat.st_nlink > 1).map(|stat| stat.st_size as u64)
     }
 
     fn discard(&self, id: FileId) {
@@ -278,6 +286,10 @@ impl Files {
             return self.create(id, size, head);
         }
         self.directory_handle.rename(old, id)?;
+        // Checked after the rename, because another thread may link the file under its old name until then.
+        if let Some(size) = self.size_if_shared(id) {
+            return self.create(id, size, head);
+        }
         let write_head = || {
             let mut file = self.directory_handle.file(id, OFlags::WRONLY)?;
             let mut clock = Clock::default();
