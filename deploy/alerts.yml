@@ -61,6 +61,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: another member rejects the connections of this member"
           runbook: docs/operations/runbook.md#refused
+      - alert: IosCopiedDirectory
+        expr: ios_condition{name="copied-directory"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the data directory is a copy, and the member does not vote yet"
+          runbook: docs/operations/runbook.md#copied-directory
       - alert: IosBootstrapping
         expr: ios_condition{name="bootstrapping"} == 1
         for: 5m

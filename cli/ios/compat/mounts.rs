@@ -1,5 +1,5 @@
-//! Tests members on file systems that are full, read-only, hidden by another mount, or unmounted. These tests need
-//! root.
+//! Tests members on file systems that are full, read-only, hidden by another mount, unmounted, or mounted again. These
+//! tests need root.
 
 use crate::{
     fixture::{
@@ -243,5 +243,62 @@ fn fill_half_a_segment(cluster: &Cluster) {
         if !cluster.command(&["put", "padding", &value, "--timeout", "5s"]).output().unwrap().status.success() {
             break;
         }
+    }
+}
+
+// ---- A directory is not mistaken for a copy.
+
+/// Runs the only member of a cluster for one write, and returns the revision of that write. The member would skip
+/// revisions if it took its directory for a copy.
+fn revision_after_start(cluster: &mut Cluster, signal: Signal) -> u64 {
+    cluster.start_member(0);
+    cluster.ios(&["put", "a", "1"]);
+    let revision = cluster.status(0).unwrap().revision.0;
+    eventually("the marker exists", || cluster.files_directory(0).join("marker").exists());
+    cluster.signal(0, signal);
+    cluster.wait(0);
+    revision
+}
+
+fn run_in_root(cluster: &Cluster, script: &str) {
+    assert_success(&tool("sh").args(["-ec", script]).current_dir(cluster.root.path()).output().unwrap());
+}
+
+#[test]
+fn remounts_renames_and_changes_of_the_owner_do_not_make_a_copy() {
+    // Inodes of 128 bytes have no room for a birth time.
+    for (inode_bytes, recognizes_copies) in [(256, true), (128, false)] {
+        let mut cluster = Cluster::prepare(1, "");
+        run_in_root(&cluster, &format!("truncate -s 64M image; mkfs.ext4 -q -I {inode_bytes} image; mkdir disk"));
+        let [image, disk] = ["image", "disk"].map(|name| cluster.root.path().join(name));
+        let mount = || Mount::new(&["-o", "loop", image.to_str().unwrap()], &disk);
+        let mut mounted = mount();
+        run_in_root(&cluster, "mv n0 disk/data; ln -s disk/data n0");
+        let changes = [
+            "mv disk/data disk/renamed; ln -sfn disk/renamed n0",
+            "chown -R nobody n0/; chown -R root n0/; find n0/ -exec touch {} +",
+            "true",
+        ];
+        assert_eq!(revision_after_start(&mut cluster, Signal::TERM), 2);
+        for (change, revision) in changes.into_iter().zip(3..) {
+            run_in_root(&cluster, change);
+            drop(mounted);
+            mounted = mount();
+            assert_eq!(revision_after_start(&mut cluster, Signal::KILL), revision, "{change}");
+        }
+        run_in_root(&cluster, "cp -a disk/renamed disk/copy; ln -sfn disk/copy n0");
+        assert_eq!(revision_after_start(&mut cluster, Signal::TERM) > 6, recognizes_copies);
+    }
+}
+
+#[test]
+fn a_restarted_container_keeps_its_original_directory() {
+    let mut cluster = Cluster::prepare(1, "");
+    let layers = SmallDisk::mount(&cluster.root.path().join("layers"), 64 << 20);
+    run_in_root(&cluster, "mkdir layers/lower layers/upper layers/work merged; mv n0 layers/lower; ln -s merged/n0 n0");
+    let options = format!("lowerdir={0}/lower,upperdir={0}/upper,workdir={0}/work", layers.0.0.display());
+    for (revision, signal) in (2..).zip([Signal::TERM, Signal::KILL, Signal::TERM]) {
+        let _overlay = Mount::new(&["-t", "overlay", "-o", &options, "ios-test"], &cluster.root.path().join("merged"));
+        assert_eq!(revision_after_start(&mut cluster, signal), revision);
     }
 }

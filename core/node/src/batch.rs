@@ -7,6 +7,7 @@
 //! start    04  time of day u64, in nanoseconds since 1970
 //!          06  time of day u64  first revision u64                       needs feature level 2
 //!          07  level u8  time of day u64  first revision u64             needs that level, which is 3 or more
+//! skip     08  first revision u64                                        needs feature level 3
 //! client   02  log time u64  count u32  view u64+u8  base index u64  time of day u64, in ms  (caller? command)*
 //! capacity 05  the header of a client batch without commands  the capacities of the voters, in postcard
 //! caller   04  length u8  the caller of all commands up to the next caller record
@@ -19,8 +20,8 @@
 //! caller. Requests of one connection arrive together, so they mostly share one caller record.
 //!
 //! All integers are little-endian. A client batch without commands is a *tick*: it only advances log time. A *change*
-//! reconfigures the cluster. A *start* occurs only in the log of a [restored](crate::node::backup) cluster. Changes and
-//! starts have no commands and no log time.
+//! reconfigures the cluster. A *start* occurs only in the log of a [restored](crate::node::backup) cluster. A *skip*
+//! occurs after a cluster was started from [copies](crate::copies). These three have no commands and no log time.
 
 use crate::{
     caller::{Caller, CallerRef},
@@ -111,12 +112,16 @@ const START: u8 = 4;
 const CAPACITIES: u8 = 5;
 const START_WITH_NUMBER: u8 = 6;
 const START_WITH_LEVEL: u8 = 7;
+const SKIP: u8 = 8;
 // The first byte of a command, or of a caller record.
 const REGISTER: u8 = 0;
 const REQUEST: u8 = 1;
 const KEEP_ALIVE: u8 = 2;
 const CLOSE: u8 = 3;
 const CALLER: u8 = 4;
+
+/// The highest number in a skip entry. It is above every revision that clients can set, and far from an overflow.
+const SKIP_MAX: u64 = 5 << 60;
 
 /// Offsets of `view`, `base_index` and `wall_clock_time` in a client batch.
 const VIEW_OFFSET: usize = 1 + 8 + 4;
@@ -217,6 +222,18 @@ impl Batch {
         Self::from_validated_bytes(bytes.into())
     }
 
+    /// The *skip entry*, after which revisions and session ids continue at `first`. It keeps a cluster that was started
+    /// from [copies](crate::copies) from issuing numbers that their originals have issued.
+    pub fn skip(first: u64) -> Self {
+        Self::from_validated_bytes([&[SKIP], &first.min(SKIP_MAX).to_le_bytes()[..]].concat().into())
+    }
+
+    /// The number in a skip entry; `None` for other batches.
+    #[inline]
+    pub fn as_skip(&self) -> Option<u64> {
+        read_skip(self.bytes())
+    }
+
     /// A tick that also sets the [capacities](crate::configuration::capacity) of the voters.
     pub fn capacities(timestamp: Timestamp, capacities: &Capacities) -> Self {
         let tick = BatchBuilder::default().finish(timestamp);
@@ -246,6 +263,7 @@ impl Batch {
         match self.bytes()[0] {
             CHANGE | START_WITH_LEVEL => u32::from(self.bytes()[1]),
             START_WITH_NUMBER => feature_level::SHORT_REVISIONS_FEATURE_LEVEL,
+            SKIP => feature_level::COPIES_FEATURE_LEVEL,
             _ => feature_level::FIRST_FEATURE_LEVEL,
         }
     }
@@ -301,11 +319,11 @@ impl Batch {
         self.bytes()[0] == NOOP
     }
 
-    /// The timestamp of the batch; `None` for a no-op, a change and a start.
+    /// The timestamp of the batch; `None` for a no-op, a change, a start and a skip.
     pub fn timestamp(&self) -> Option<Timestamp> {
         let u64_at = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
         match self.bytes()[0] {
-            NOOP | CHANGE | START | START_WITH_NUMBER | START_WITH_LEVEL => None,
+            NOOP | CHANGE | START | START_WITH_NUMBER | START_WITH_LEVEL | SKIP => None,
             _ => {
                 let wall_clock_time = UnixTime(u64_at(WALL_CLOCK_TIME_OFFSET) & !CLOCK_STEPPED_BIT);
                 let has_clock_stepped = u64_at(WALL_CLOCK_TIME_OFFSET) & CLOCK_STEPPED_BIT != 0;
@@ -326,7 +344,7 @@ impl Batch {
         if self.bytes()[0] == CLIENT { read_u32(self.bytes(), 9).expect("checked by decode") as usize } else { 0 }
     }
 
-    /// Whether the batch has no commands: true for a no-op, a tick, a change and a start.
+    /// Whether the batch has no commands: true for a no-op, a tick, a change, a start and a skip.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -394,6 +412,7 @@ impl fmt::Display for Batch {
         }
         match self.timestamp() {
             None if self.as_start().is_some() => f.write_str("start"),
+            None if self.as_skip().is_some() => f.write_str("skip"),
             None => f.write_str("noop"),
             Some(_) if self.as_capacities().is_some() => f.write_str("capacities"),
             Some(_) if self.is_empty() => f.write_str("tick"),
@@ -522,6 +541,7 @@ fn is_valid_batch(bytes: &[u8]) -> bool {
         Some(&NOOP) => bytes.len() == 1,
         Some(&(START | START_WITH_NUMBER | START_WITH_LEVEL)) => read_start(bytes).is_some(),
         Some(&CHANGE) => read_change(bytes).is_some(),
+        Some(&SKIP) => read_skip(bytes).is_some(),
         Some(&CAPACITIES) => bytes.get(HEADER_LEN..).and_then(Capacities::decode).is_some(),
         Some(&CLIENT) => {
             let Some(count) = read_u32(bytes, 9) else { return false };
@@ -549,6 +569,13 @@ fn read_start(bytes: &[u8]) -> Option<StartEntry> {
     // No clock gives a number this large. The bound keeps the counters that start there far from overflow.
     let first = read_u64(fields, 8).filter(|first| *first < 1 << 53)?;
     (fields.len() == 16).then_some(StartEntry { unix_ns: read_u64(fields, 0)?, first, level })
+}
+
+/// The number in a skip entry, if `bytes` are exactly one valid skip entry.
+#[inline]
+fn read_skip(bytes: &[u8]) -> Option<u64> {
+    let [SKIP, number @ ..] = bytes else { return None };
+    Some(u64::from_le_bytes(number.try_into().ok()?)).filter(|first| *first <= SKIP_MAX)
 }
 
 /// The content of a change, if `bytes` are exactly one valid change.
@@ -708,7 +735,7 @@ mod tests {
     #[test]
     fn truncated_or_extended_batch_is_rejected() {
         let [settings_change, members_change] = changes().map(|change| Batch::change(&change));
-        for complete_batch in [batch(), settings_change, members_change, Batch::noop()] {
+        for complete_batch in [batch(), settings_change, members_change, Batch::skip(7), Batch::noop()] {
             let bytes = complete_batch.bytes();
             for end in 0..bytes.len() {
                 assert_eq!(Batch::decode(bytes.slice(..end)), Err(BatchError), "prefix of {end}");

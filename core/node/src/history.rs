@@ -114,7 +114,7 @@ impl ConfigurationHistory {
             self.current = next;
         }
         if !batch.is_change() {
-            // A start entry raises the level without a new epoch.
+            // A start entry or a skip entry raises the level without a new epoch.
             for epoch in [Some(&mut self.current), self.next.as_mut()].into_iter().flatten() {
                 epoch.level = epoch.level.max(batch.feature_level());
             }

@@ -35,6 +35,7 @@ mod caller;
 pub mod client;
 mod configuration;
 pub mod connections;
+pub mod copies;
 pub mod diagnosis;
 mod flow_control;
 mod history;
@@ -68,7 +69,10 @@ pub use configuration::{
     address::{ZONE_MAX, check_zone},
     binary::{BinaryInfo, MemberBinaries, Versions},
     capacity::{Capacities, Capacity},
-    feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, PREVIOUS_FEATURE_LEVEL, SYNTHETIC_FEATURE_LEVEL},
+    feature_level::{
+        COPIES_FEATURE_LEVEL, FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, PREVIOUS_FEATURE_LEVEL,
+        SYNTHETIC_FEATURE_LEVEL,
+    },
     layout::{Delays, Layout, LossImpact, Progress, Survival},
     membership::{Addresses, ChangeProgress, Edit, EditError, Membership, MembershipEntry, Setting},
     role::{ConfiguredRole, Placement},
@@ -84,7 +88,7 @@ pub use interface::{
     ReadDisk, StepDown, Timer,
 };
 pub use limits::{Durations, Limit, Limits};
-pub use message::lineage::{Lineage, RecoveredVotes, Sighting, Start};
+pub use message::lineage::{CopyReply, Lineage, RecoveredVotes, Sighting, Start};
 pub use node::{
     Node, OpenError, Unavailability, Unavailable, WatchStatus, backup,
     histogram::{Histogram, Latencies},

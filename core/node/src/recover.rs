@@ -28,7 +28,8 @@
 //!
 //! # Copies and forks
 //! A retired disk never votes again, so it needs no seal. However, another copy of that disk may have voted, so it is
-//! treated as a log that has lost records. Disks whose committed logs differ are never combined.
+//! treated as a log that has lost records. So is a [recognized copy](crate::copies), whose original may have gone on
+//! voting. Disks whose committed logs differ are never combined.
 
 use crate::{
     NodeConfig, OpenError,
@@ -60,6 +61,8 @@ pub struct SurvivingDisk<S> {
     pub is_sealed: bool,
     /// Whether the identity file is lost. In that case `identity` is a guess, and its cluster id is a placeholder.
     pub is_identity_lost: bool,
+    /// Whether the data directory is a [copy](crate::copies). Only the driver can tell, so it sets this field.
+    pub is_copy: bool,
     /// The complete phase 1 reply that the member would send.
     promise: PromiseReply,
     /// The state that results from reading the disk. If the snapshot is lost, this is the state before index 1.
@@ -161,8 +164,7 @@ impl<S: Service> SurvivingDisk<S> {
         }
         let is_retired = identity.incarnation.is_retired();
         if is_identity_lost || is_outdated || is_retired {
-            reply.lost_through = Index::MAX;
-            reply.entries.values_mut().for_each(|entry| entry.certain = false);
+            doubt_every_index(&mut reply);
         }
         let mut covered = BTreeMap::new();
         if reply.has_lost_state {
@@ -176,6 +178,7 @@ impl<S: Service> SurvivingDisk<S> {
             identity,
             is_sealed,
             is_identity_lost,
+            is_copy: false,
             promise: reply,
             state,
             recorded,
@@ -209,6 +212,11 @@ impl<S: Service> SurvivingDisk<S> {
     pub fn last(&self) -> Index {
         self.promise.end.minus(1)
     }
+}
+
+fn doubt_every_index(reply: &mut PromiseReply) {
+    reply.lost_through = Index::MAX;
+    reply.entries.values_mut().for_each(|entry| entry.certain = false);
 }
 
 /// Builds a phase 1 reply that reports all entries that were not executed while the disk was read.
@@ -332,7 +340,10 @@ impl<S: Service> Default for Recovery<S> {
 
 impl<S: Service> Recovery<S> {
     /// Adds a disk. All disks must be added before anything is executed, and those without an identity last.
-    pub fn add(&mut self, disk: SurvivingDisk<S>) -> Result<(), RecoveryError> {
+    pub fn add(&mut self, mut disk: SurvivingDisk<S>) -> Result<(), RecoveryError> {
+        if disk.is_copy {
+            doubt_every_index(&mut disk.promise);
+        }
         let node = disk.identity.node;
         let directory_id = disk.identity.directory_id;
         let bootstrapped = disk.identity.bootstrapped.ok_or(RecoveryError::NotBootstrapped(node))?;

@@ -501,6 +501,10 @@ impl<M> Watchable for Typed<M> {
     fn start_restored(&mut self, first: u64) {
         self.revision = Revision(first);
     }
+
+    fn skip_revisions(&mut self, first: Revision) {
+        self.revision = first;
+    }
 }
 
 impl<M: StateMachine> Costs for Typed<M> {

@@ -69,6 +69,8 @@ kinds! {
     SnapshotLost "snapshot_lost",
     StateDropped "state_dropped",
     LogIncomparable "log_incomparable",
+    CopyConfirmed "copy_confirmed",
+    CopyResolved "copy_resolved",
     BatchUnreadable "batch_unreadable",
     Corrupted "damaged",
     Restored "restored",
@@ -256,6 +258,14 @@ fn log(event: &NodeEvent, is_voter: bool) {
             "discarding the old data to load a peer's snapshot, because the two do not fit into memory together; this \
              member serves no reads until the snapshot is loaded"
         ),
+        NodeEvent::CopyConfirmed { resumes: false, .. } => {
+            tracing::info!("enough members with intact data directories have responded; repairing the copy from them")
+        }
+        NodeEvent::CopyConfirmed { resumes: true, .. } => tracing::warn!(
+            "continuing with a copy that no other member can vouch for. Writes after the copy was made may be lost, so \
+             the cluster skips to a much higher revision"
+        ),
+        NodeEvent::CopyResolved => tracing::info!("the copy is up to date, and replaces its original for good"),
         NodeEvent::Restored { index, .. } => tracing::info!(%index, "loaded the state from a snapshot"),
         NodeEvent::Receiving { from, index, number } => tracing::info!(%from, %index, number, "receiving a snapshot"),
         NodeEvent::Installed { index, .. } => tracing::info!(%index, "installed a peer's snapshot"),

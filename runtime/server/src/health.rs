@@ -25,10 +25,14 @@ pub fn readiness(report: &Report) -> [Check; 6] {
             | ReportedRole::Stopping
             | ReportedRole::Quarantined
     );
-    let causes =
-        check_absent(report, "running", &[conditions::QUARANTINED, conditions::REFUSED, conditions::BOOTSTRAPPING]);
+    let causes = check_absent(
+        report,
+        "running",
+        &[conditions::QUARANTINED, conditions::REFUSED, conditions::COPIED_DIRECTORY, conditions::BOOTSTRAPPING],
+    );
     let cause = causes.failure.map(|cause| format!("; {cause}")).unwrap_or_default();
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
+    let is_running = is_running && report.copy.is_none();
     let is_recovering = *leader == Some(*node) && *role == ReportedRole::Recovering;
     let check = |name, passes: bool, reason: String| Check { name, failure: (!passes).then_some(reason) };
     let no_link = leader.map_or("no leader is known".to_owned(), |leader| format!("no link to {leader}"));

@@ -8,7 +8,7 @@ use crate::{
     event_logger::NodeEventLogger,
     event_loop::{
         EventLoop, ExitReason, Resources, first_service::FirstServiceNotifier, fragmentation::FragmentationMonitor,
-        gate::GateDriver, member_status,
+        gate::GateDriver, marker::MarkerDriver, member_status,
     },
     events::EventLog,
     gateway::{Gateway, NativeOnly, Scope},
@@ -390,8 +390,10 @@ fn open<S: Service + Send>(
     let gate =
         GateDriver::start(directory.directory_handle().clone(), metadata, is_joining, config.extension.is_some())
             .map_err(system_error("start a thread"))?;
+    let marker = MarkerDriver::start(directory.directory_handle().clone()).map_err(system_error("start a thread"))?;
     let resources = Resources {
         gate,
+        marker,
         event_log,
         clock,
         poll,
@@ -637,6 +639,8 @@ fn open_node<S: Service>(
     let mut options = config.options.clone();
     options.opening_bytes_max = host_info::memory_limit() / 4 * 3;
     options.has_syncs &= config.persistence != Persistence::None;
+    let is_copy = directory.is_copy();
+    options.is_copy = is_copy;
     let node_config = NodeConfig { node: config.node, configuration: genesis.clone(), options };
     let node = Node::open(node_config, service, seed, now, directory);
     directory.finish_reading();
@@ -645,6 +649,14 @@ fn open_node<S: Service>(
         tracing::warn!("{error}");
     }
 
+    if node.is_unresolved_copy() {
+        tracing::info!("this data directory is a copy, or was moved to another file system; checking what it may lack");
+    } else if is_copy {
+        tracing::warn!(
+            "this data directory is a copy, or was moved to another file system. If its original has run since, the \
+             cluster can lose writes, because only clusters of version 3 and later guard against old copies"
+        );
+    }
     // The event loop reports a clock for which the cluster waits.
     let awaited_time = node.service().wall_clock_time().filter(|_| !config.options.ignore_clock);
     if let Some(warning) = clock_warning(node.origin(), awaited_time) {

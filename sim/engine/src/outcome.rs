@@ -142,6 +142,8 @@ counters! {
     OldCopiesDetectable: Fault = "copies_known",
     /// Restores of an old disk copy that nobody could detect.
     OldCopiesUndetectable: Fault = "copies_unseen",
+    /// Data directories that were copied or moved, and whose members recognize that.
+    CopiesRecognized: Fault = "copies_recognized",
     /// Clocks that ran at a wrong rate.
     ClocksSkewed: Fault = "clocks_skewed",
     /// Clocks that jumped forward.

@@ -5,6 +5,7 @@
 //! even if its name is durable. An arbitrary subset of the unsynced changes survives a power loss, and an unsynced
 //! write may survive in only some of its sectors. A rename is atomic.
 
+use iosdb_core::copies::marker_content;
 use rand::RngExt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use std::{
@@ -12,6 +13,7 @@ use std::{
     ffi::OsString,
     fs,
     path::{Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 
 const SECTOR_BYTES: usize = 512;
@@ -123,12 +125,35 @@ impl FileSystem {
     }
 }
 
+/// Whether this file is a marker that contains a whole birth time. A marker is written only once, with the birth time
+/// of its own file. So after a power loss, only an incomplete one makes a directory look like a copy.
+fn is_complete_marker(path: &Path, content: &[u8]) -> bool {
+    path.ends_with("marker") && content.ends_with(b"\n") && !content.contains(&0)
+}
+
+/// A power loss keeps birth times, but writing an image does not. So the marker gets that of its new file.
+fn write_marker(path: &Path) {
+    let created = fs::File::create(path).unwrap().metadata().unwrap().created().ok();
+    fs::write(path, marker_content(created.map(|time| time.duration_since(UNIX_EPOCH).unwrap().as_nanos()))).unwrap();
+}
+
+/// Makes images comparable whose markers differ only in their birth times.
+pub fn without_birth_times(mut image: DirectoryImage) -> DirectoryImage {
+    for (path, content) in &mut image {
+        if content.as_ref().is_some_and(|content| is_complete_marker(path, content)) {
+            *content = Some(marker_content(None).into_bytes());
+        }
+    }
+    image
+}
+
 /// Replaces the content of the real directory `root`.
 pub fn write_image(root: &Path, image: &DirectoryImage) {
     fs::remove_dir_all(root).unwrap();
     fs::create_dir(root).unwrap();
     for (path, content) in image {
         match content {
+            Some(content) if is_complete_marker(path, content) => write_marker(&root.join(path)),
             Some(content) => fs::write(root.join(path), content).unwrap(),
             None => fs::create_dir(root.join(path)).unwrap(),
         }

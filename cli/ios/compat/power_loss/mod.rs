@@ -123,7 +123,8 @@ fn open_data_directory(root: &Path) -> Result<Directory, String> {
     let mut problems = iosdb::find_problems(&root.join(DATA_DIRECTORY)).map_err(|error| error.message)?;
     problems.retain(|problem| !problem.starts_with("identity: copies") && !problem.starts_with("last write: "));
     require(problems.is_empty(), &problems.join("; "))?;
-    Directory::open(&root.join(DATA_DIRECTORY)).map_err(|error| error.to_string())
+    let directory = Directory::open(&root.join(DATA_DIRECTORY)).map_err(|error| error.to_string())?;
+    require(!directory.is_copy(), "the directory looks like a copy").map(|()| directory)
 }
 
 /// Starts a node with the files below `root`, lets it recover, and checks that it has these keys.
@@ -185,6 +186,7 @@ fn acknowledged_writes_survive_a_power_loss() {
     machine.serve(&mut recording, "b", 4);
     assert_safe(&recording, verify_writes);
     assert!(recording.has_change("rename", ".seg") && recording.has_change("unlink", ".snap"));
+    assert!(recording.has_change("rename", "marker"));
 }
 
 #[test]

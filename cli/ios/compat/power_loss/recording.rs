@@ -3,7 +3,7 @@
 //! A *position* is an offset into the concatenated traces of all recorded processes. It serves as a timestamp.
 
 use super::{
-    file_system::{Effect, FileSystem, Inode, Survival, read_image, write_image},
+    file_system::{Effect, FileSystem, Inode, Survival, read_image, without_birth_times, write_image},
     strace::{self, SystemCall},
 };
 use crate::fixture::Process;
@@ -114,7 +114,8 @@ impl Recording {
         self.end += trace.len();
         let mut real = read_image(&self.root);
         real.retain(|path, _| !NEVER_SYNCED_FILES.iter().any(|name| path.ends_with(name)));
-        assert!(real == self.page_cache.image(), "a system call that the model does not know has changed the files");
+        let is_modeled = without_birth_times(real) == without_birth_times(self.page_cache.image());
+        assert!(is_modeled, "a system call that the model does not know has changed the files");
     }
 
     fn add(&mut self, call: &SystemCall) {

@@ -1,10 +1,13 @@
 //! `ios backup --follow` into a directory, and the commands that read the archive. `cli/ios/compat/archive/` tests
 //! archives in S3.
 
-use crate::fixture::{
-    Cluster, Process,
-    archive::{Archive, time_between_writes},
-    eventually, exit_code_and_output,
+use crate::{
+    copies,
+    fixture::{
+        Cluster, Process,
+        archive::{Archive, time_between_writes},
+        eventually, exit_code_and_output,
+    },
 };
 use iosdb_store::archive::Object;
 use std::{fs, path::PathBuf, process::Command};
@@ -223,7 +226,25 @@ fn pruning_deletes_old_objects_and_no_other_file() {
 }
 
 #[test]
-fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive() {
+fn cluster_restarted_from_a_rolled_back_disk_does_not_corrupt_the_archive() {
+    let (cluster, archive) = lose_archived_write(copies::roll_back_disk);
+    let mut writer = Process::start(&mut archive.command(&cluster, "backup --follow TARGET --every 1ms"));
+    assert_eq!(writer.wait_for_exit().0, Some(2));
+    assert_eq!(archive.expect(&cluster, "get --prefix conf/ --archive TARGET", 0, ""), "conf/a, lost\n");
+}
+
+/// The archive ends at a revision that the cluster has skipped.
+#[test]
+fn the_archive_continues_after_a_gap_if_a_cluster_resumes_from_an_old_copy() {
+    let (cluster, archive) = lose_archived_write(copies::roll_back);
+    let _writer = archive.follow(&cluster, FLUSH_OFTEN);
+    archive.await_caught_up(&cluster);
+    let expected = cluster.ios(&["get", "--prefix", "conf/"]);
+    assert_eq!(archive.expect(&cluster, "get --prefix conf/ --archive TARGET", 0, ""), expected);
+    archive.expect(&cluster, "get conf/a --at 3 --archive TARGET", 0, "lost");
+}
+
+fn lose_archived_write(roll_back: fn(&Cluster, u8, PathBuf)) -> (Cluster, Archive) {
     let (mut cluster, archive) = start_with_archive("");
     drop(archive.follow(&cluster, FLUSH_OFTEN));
     let data = cluster.data(0);
@@ -234,14 +255,12 @@ fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive()
     archive.expect(&cluster, "put conf/a lost", 0, "OK");
     drop(archive.follow(&cluster, FLUSH_OFTEN));
     cluster.kill(0);
-    fs::remove_dir_all(&data).and_then(|()| fs::rename(&copy, &data)).unwrap();
+    roll_back(&cluster, 0, copy);
     cluster.start_member(0);
     for line in ["put conf/b 1", "put conf/c 1"] {
         archive.expect(&cluster, line, 0, "OK");
     }
-    let mut writer = Process::start(&mut archive.command(&cluster, "backup --follow TARGET --every 1ms"));
-    assert_eq!(writer.wait_for_exit().0, Some(2));
-    assert_eq!(archive.expect(&cluster, "get --prefix conf/ --archive TARGET", 0, ""), "conf/a, lost\n");
+    (cluster, archive)
 }
 
 /// The file name of the backup has a date in the year 2100. The backup is used only if its content is the newest state.

@@ -1,13 +1,16 @@
 //! A new backup never destroys one that has other or later data. `cli/ios/compat/archive/replacement.rs` tests the same
 //! with encryption and S3.
 
-use crate::fixture::{
-    Cluster, Process,
-    archive::Archive,
-    assert_success,
-    backups::incompressible_bytes,
-    dev::{dev_command, free_base_port},
-    eventually, exit_code_and_output,
+use crate::{
+    copies::roll_back_disk,
+    fixture::{
+        Cluster, Process,
+        archive::Archive,
+        assert_success,
+        backups::incompressible_bytes,
+        dev::{dev_command, free_base_port},
+        eventually, exit_code_and_output,
+    },
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -75,8 +78,7 @@ fn a_backup_with_a_later_state_is_kept() {
     cluster.ios(&["put", "b", "1"]);
     backups.expect(&cluster, "backup TARGET/ios.backup", 0, "revision 3");
     cluster.kill(0);
-    fs::remove_dir_all(cluster.data(0)).unwrap();
-    fs::rename(cluster.root.path().join("old"), cluster.data(0)).unwrap();
+    roll_back_disk(&cluster, 0, cluster.root.path().join("old"));
     cluster.start_member(0);
     cluster.leader();
     backups.expect(&cluster, "backup TARGET/ios.backup", 0, "has a later state");

@@ -1,5 +1,5 @@
-//! Members that start from a copy of a data directory: a clone that runs at the same time as the original, and a
-//! directory that was rolled back to an old copy.
+//! Members that start from a copy of a data directory: a clone that runs at the same time as the original, a directory
+//! that was rolled back to an old copy, and one that was moved to another file system.
 
 use crate::{
     conditions::assert_not_ready,
@@ -9,6 +9,7 @@ use iosdb_client::driver::query_status;
 use iosdb_core::{Nanos, message::ReportedRole};
 use iosdb_harness::unique_loopback_address;
 use rustix::process::Signal;
+use serde_json::Value;
 use std::{fs, path::PathBuf, process::Command};
 
 /// Runs `ios` with the arguments in `line`, and asserts its exit code and that its output contains `expected_text`.
@@ -36,6 +37,136 @@ pub fn copy_data_directory(cluster: &mut Cluster, id: u8) -> PathBuf {
 /// Replaces the data directory of a stopped member with `copy`.
 pub fn roll_back(cluster: &Cluster, id: u8, copy: PathBuf) {
     fs::remove_dir_all(cluster.data(id)).and_then(|()| fs::rename(copy, cluster.data(id))).unwrap();
+}
+
+/// Like [`roll_back`], but as if the whole disk were rolled back, which the member cannot recognize.
+pub fn roll_back_disk(cluster: &Cluster, id: u8, copy: PathBuf) {
+    roll_back(cluster, id, copy);
+    fs::remove_file(cluster.files_directory(id).join("marker")).unwrap();
+}
+
+/// Copies the data directory of a stopped member, and returns the path of the copy.
+fn copy_stopped(cluster: &Cluster, id: u8) -> PathBuf {
+    let copy = cluster.root.path().join(format!("copy{id}"));
+    assert!(Command::new("cp").arg("-a").args([&cluster.data(id), &copy]).status().unwrap().success());
+    copy
+}
+
+/// Writes the key `a`, and returns the revision of that write.
+fn put(cluster: &Cluster, value: &str) -> u64 {
+    let reply: Value = serde_json::from_str(&cluster.ios(&["put", "a", value, "--json"])).unwrap();
+    reply["revision"].as_u64().unwrap()
+}
+
+/// Returns a cluster in which n2 runs on an old copy, together with n1, which cannot know that. Only the stopped n0 has
+/// the value 2 of the key `a`. Also returns the revision of that write.
+fn cluster_with_waiting_copy() -> (Cluster, u64) {
+    let mut cluster = Cluster::start(3, "");
+    let revision = put(&cluster, "1");
+    eventually("n1 has the write", || cluster.status(1).is_some_and(|status| status.revision.0 == revision));
+    cluster.kill(1);
+    put(&cluster, "1");
+    cluster.kill(2);
+    let copy = copy_stopped(&cluster, 2);
+    cluster.start_member(2);
+    let revision = put(&cluster, "2");
+    cluster.kill(0);
+    cluster.kill(2);
+    roll_back(&cluster, 2, copy);
+    cluster.start_member(1);
+    cluster.start_member(2);
+    assert_not_ready(&cluster, 2, "copied-directory");
+    (cluster, revision)
+}
+
+#[test]
+fn a_copy_forms_no_quorum_while_a_member_that_may_have_more_is_down() {
+    let (mut cluster, _) = cluster_with_waiting_copy();
+    assert_exit_and_output(&cluster, "doctor", 6, "it may lack writes of n0");
+    cluster.start_member(0);
+    assert_eq!(cluster.ios(&["get", "a"]), "2\n");
+}
+
+#[test]
+fn an_accepted_copy_skips_revisions_and_the_lost_writes_stay_on_the_member_that_returns() {
+    let (mut cluster, lost_revision) = cluster_with_waiting_copy();
+    assert_exit_and_output(&cluster, "doctor", 6, "recover accept");
+    assert_exit_and_output(&cluster, "recover accept n1", 0, "not a copy");
+    assert_exit_and_output(&cluster, "recover accept n2", 0, "the copy is accepted");
+    assert_eq!(cluster.ios(&["get", "a"]), "1\n");
+    assert!(put(&cluster, "3") > lost_revision);
+    cluster.start_member(0);
+    cluster.await_role(0, ReportedRole::Quarantined);
+    cluster.kill(0);
+    assert_exit_and_output(&cluster, "recover seal n0", 0, "is sealed");
+    assert_exit_and_output(&cluster, "recover build n0 --to side.ios --accept-loss", 0, "one side of a fork");
+    assert_eq!(cluster.ios(&["get", "a"]), "3\n");
+}
+
+#[test]
+fn a_cluster_that_is_restored_from_copies_keeps_its_state_and_repeats_no_revision() {
+    for count in [1, 3] {
+        let mut cluster = Cluster::start(count, "");
+        let lease = cluster.ios(&["lease", "grant", "1h"]);
+        cluster.ios(&["put", "leased", "1", "--lease", lease.trim()]);
+        let kept_revision = put(&cluster, "old");
+        put(&cluster, "copied");
+        (0..count).for_each(|id| cluster.kill(id));
+        let copies = Vec::from_iter((0..count).map(|id| (id, copy_stopped(&cluster, id))));
+        (0..count).for_each(|id| cluster.start_member(id));
+        put(&cluster, "lost");
+        let lost_revision = put(&cluster, "lost");
+        let lost_lease = cluster.ios(&["lease", "grant", "1h"]);
+        (0..count).for_each(|id| cluster.kill(id));
+        for (id, copy) in copies {
+            roll_back(&cluster, id, copy);
+            cluster.start_member(id);
+        }
+
+        assert_eq!(cluster.ios(&["get", "a"]), "copied\n");
+        let revision = put(&cluster, "new");
+        assert!(revision > lost_revision, "{revision}");
+        assert_ne!(cluster.ios(&["lease", "grant", "1h"]), lost_lease);
+        assert_eq!(cluster.ios(&["get", "leased"]), "1\n");
+        assert_eq!(cluster.ios(&["get", "a", "--at", &kept_revision.to_string()]), "old\n");
+        assert_exit_and_output(&cluster, &format!("watch a --from {lost_revision}"), 4, "compacted");
+
+        (0..count).for_each(|id| cluster.await_log(id, "replaces its original"));
+        for id in 0..count {
+            cluster.signal(id, Signal::TERM);
+            cluster.wait(id);
+            cluster.start_member(id);
+        }
+        assert_eq!(put(&cluster, "restarted"), revision + 1);
+    }
+}
+
+#[test]
+fn a_moved_directory_votes_again_without_a_command() {
+    let mut cluster = Cluster::start(3, "");
+    let revision = put(&cluster, "1");
+    cluster.kill(2);
+    roll_back(&cluster, 2, copy_stopped(&cluster, 2));
+    cluster.start_member(2);
+    cluster.await_log(2, "replaces its original");
+    cluster.kill(0);
+    assert_eq!(put(&cluster, "2"), revision + 1);
+}
+
+#[test]
+fn a_recovery_from_a_copy_does_not_claim_to_have_every_write() {
+    let mut cluster = Cluster::start(1, "");
+    put(&cluster, "1");
+    cluster.kill(0);
+    copy_stopped(&cluster, 0);
+    assert_exit_and_output(&cluster, "recover seal copy0", 0, "is sealed");
+    assert_exit_and_output(&cluster, "recover build copy0 --to new.ios", 4, "copy0 is a copy");
+
+    // Nothing can be added to a sealed original.
+    assert_exit_and_output(&cluster, "recover seal n0", 0, "is sealed");
+    fs::remove_dir_all(cluster.root.path().join("copy0")).unwrap();
+    copy_stopped(&cluster, 0);
+    assert_exit_and_output(&cluster, "recover build copy0 --to new.ios", 0, "new.ios");
 }
 
 #[test]
@@ -106,7 +237,7 @@ fn outvoted_branch_of_a_forked_log_stays_quarantined_and_can_be_exported() {
     cluster.ios(&["put", "b", "alice"]);
     cluster.kill(0);
     cluster.kill(2);
-    roll_back(&cluster, 2, copy);
+    roll_back_disk(&cluster, 2, copy);
     cluster.start_member(1);
     cluster.start_member(2);
     for _ in 0..6 {

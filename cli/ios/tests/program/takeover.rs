@@ -3,7 +3,7 @@
 
 use crate::{
     conditions::assert_reported,
-    copies::{assert_exit_and_output, copy_data_directory, roll_back},
+    copies::{assert_exit_and_output, copy_data_directory, roll_back, roll_back_disk},
     fixture::{
         Cluster, IOS, Shell, eventually,
         http::{get, serves_no_data},
@@ -124,7 +124,7 @@ fn takeover_recovers_a_forked_cluster() {
     (0..10).for_each(|_| drop(cluster.ios(&["put", "a", "alice"])));
     cluster.kill(2);
     stop(&mut cluster, 0);
-    roll_back(&cluster, 2, copy);
+    roll_back_disk(&cluster, 2, copy);
     (1..3).for_each(|id| cluster.start_member(id));
     (0..2).for_each(|_| drop(cluster.ios(&["put", "a", "bob"])));
     // Stop both members first, so that there is no leader and neither branch of the fork outvotes the other.

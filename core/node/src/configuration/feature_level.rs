@@ -35,7 +35,8 @@ pub const NAMED_START_FEATURE_LEVEL: u32 = 3;
 pub const ID_SEEDS_FEATURE_LEVEL: u32 = 3;
 /// The feature level from which a service learns [how much log time it has lost](crate::service::Timed::on_time_lost).
 pub const LOST_TIME_FEATURE_LEVEL: u32 = 3;
-/// The feature level that protects against copies of a data directory. Its snapshots have an outline of the log.
+/// The feature level that protects against [copies](crate::copies) of a data directory. It adds the
+/// [skip entry](crate::Batch::skip), the messages that confirm a copy, and the outline of the log in snapshots.
 pub const COPIES_FEATURE_LEVEL: u32 = 3;
 /// The highest feature level of the previous release. A member accepts no link from an older binary, whatever the level
 /// of its cluster is.

@@ -7,7 +7,7 @@
 use super::{
     Diagnosis, LastResort, Observations, Problem, Remedy, Step, addresses,
     conditions::{self, Condition},
-    consensus,
+    consensus, copies,
     observations::{Subject, most_common},
     quarantine,
 };
@@ -48,6 +48,7 @@ const ROOT_CAUSE_CHECKS: &[Check] = &[
     Simple(&conditions::DISK_STALLED),
     Simple(&conditions::OUT_OF_RESOURCES),
     Local(&conditions::REFUSED, quarantine::link_rejected),
+    Local(&conditions::COPIED_DIRECTORY, copies::copied_directory),
     Local(&conditions::BOOTSTRAPPING, consensus::bootstrapping),
     CrossMember(conditions::LEARNER.name, consensus::learner),
     Local(&conditions::NO_LEADER, consensus::no_leader),

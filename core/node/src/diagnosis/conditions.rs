@@ -8,7 +8,8 @@
 use crate::{
     ids::NodeId,
     message::{
-        Certificate, Expiry, Handshake, Host, MemberState, Relation, Report, ReportedRole, Status, Storage, Utilization,
+        Certificate, CopyReport, Expiry, Handshake, Host, MemberState, Relation, Report, ReportedRole, Status, Storage,
+        Utilization,
     },
     time::Nanos,
 };
@@ -37,8 +38,15 @@ const DISK_FREE_MIN: u64 = 10 << 30;
 pub const VERSION_FOR_TESTS: &str = "+faults";
 
 /// The errors that also occur during a normal startup, of this member or of another.
-pub const STARTUP_CONDITIONS: [&str; 6] =
-    [REFUSED.name, BOOTSTRAPPING.name, LEARNER.name, NO_LEADER.name, BEHIND.name, PEER_UNREACHABLE.name];
+pub const STARTUP_CONDITIONS: [&str; 7] = [
+    REFUSED.name,
+    COPIED_DIRECTORY.name,
+    BOOTSTRAPPING.name,
+    LEARNER.name,
+    NO_LEADER.name,
+    BEHIND.name,
+    PEER_UNREACHABLE.name,
+];
 
 /// The conditions of the whole cluster, which all members report alike.
 pub const CLUSTER_WIDE_CONDITIONS: [&str; 5] =
@@ -92,6 +100,7 @@ conditions! {
     QUARANTINED = error("quarantined", quarantined);
     LOG_FORKED = error("log-forked", log_forked);
     REFUSED = error("refused", refused);
+    COPIED_DIRECTORY = error("copied-directory", copied_directory);
     BOOTSTRAPPING = error("bootstrapping", bootstrapping);
     LEARNER = error("learner", learner);
     NO_LEADER = error("no-leader", no_leader);
@@ -245,6 +254,18 @@ fn refused(report: &Report) -> Option<String> {
     let (peer, reason) =
         report.rejection.filter(|_| report.status.leader.is_none() || report.status.role == ReportedRole::Learner)?;
     Some(format!("{peer} rejects its connections: {reason}"))
+}
+
+fn copied_directory(report: &Report) -> Option<String> {
+    let CopyReport { missing, ahead, .. } = report.copy.as_ref()?;
+    let obstacle = match (&missing[..], &ahead[..]) {
+        ([], []) => "it is still comparing the copy with the other members".to_owned(),
+        ([], ahead) => format!("{} has writes that all copies lack", names(ahead)),
+        (missing, _) => format!("it may lack writes of {}, which it cannot reach", names(missing)),
+    };
+    Some(format!(
+        "its data directory is a copy, or was moved to another file system. It does not vote, because {obstacle}"
+    ))
 }
 
 fn foreign_member(report: &Report) -> Option<String> {

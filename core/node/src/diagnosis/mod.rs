@@ -18,7 +18,7 @@
 //! | `observations` | the input, and what it shows about the cluster as a whole |
 //! | `remedy` | the output |
 //! | `checks` | the list of checks for a member that responds |
-//! | `consensus`, `quarantine`, `addresses` | the remedies of those checks |
+//! | `consensus`, `copies`, `quarantine`, `addresses` | the remedies of those checks |
 //! | `unresponsive` | the remedies for a member that does not respond |
 //! | `outage` | the remedies for a cluster that commits nothing |
 //! | `survival` | which further failures the cluster survives |
@@ -27,6 +27,7 @@ mod addresses;
 mod checks;
 pub mod conditions;
 mod consensus;
+mod copies;
 mod outage;
 mod quarantine;
 mod remedy;

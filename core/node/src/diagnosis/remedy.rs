@@ -170,6 +170,10 @@ pub enum Step {
     // Quarantines, forks and rejected links.
     /// Stop this copy, and start the member with its original directory if that still exists.
     UseOriginalDirectory,
+    /// The member's directory is a copy. Start the voters that it cannot reach, or start it with the original.
+    ConfirmCopy,
+    /// The copies are provably old. Start their members with the originals.
+    ReplaceOldCopies,
     /// The member's directory may hold writes that no other member has.
     KeepDirectory,
     /// The member has begun a new cluster in place of an older one. Check whether its disk is mounted.
@@ -227,6 +231,10 @@ pub enum LastResort {
     DeleteKeys,
     /// Lift the member's quarantine, and so give up the cluster that has caused it.
     Resume,
+    /// Let the member vote with its copy. That gives up the writes that only the originals and the missing voters have.
+    AcceptCopy {
+        has_missing_voters: bool,
+    },
     /// Complete the recovery that has sealed the member's disk.
     ContinueRecovery,
     /// Form a new cluster from the disk of the member at position `survivor`.
@@ -260,6 +268,7 @@ impl LastResort {
             | Self::EmptyDifferingMember
             | Self::DeleteKeys
             | Self::Resume => false,
+            Self::AcceptCopy { has_missing_voters } => *has_missing_voters,
             Self::ContinueRecovery
             | Self::TakeOver { .. }
             | Self::ChooseFork

@@ -84,6 +84,9 @@ pub enum Input {
     EnableSuccessorSearch,
     /// The links have completed the search with this number. Pass a quarantine that the search has caused first.
     SuccessorSearchEnded { number: u64 },
+    /// An operator accepts that the [copy](crate::Options::is_copy) on which the node runs may lack acknowledged
+    /// writes.
+    AcceptCopy,
 }
 
 /// An action that the node asks its driver to perform.

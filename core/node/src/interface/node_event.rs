@@ -277,6 +277,15 @@ pub enum NodeEvent {
         /// The commit index of the log that is replaced.
         commit_index: Index,
     },
+    /// The node runs on a [copy](crate::copies) of its data directory, and is about to vote again.
+    CopyConfirmed {
+        /// The view that it promises first.
+        view: View,
+        /// Whether it takes its log for complete, although writes may be lost. Otherwise a leader repairs the log.
+        resumes: bool,
+    },
+    /// The copy now counts as the original, so the driver may replace its marker.
+    CopyResolved,
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

@@ -2,6 +2,7 @@
 //! protocol.
 
 use crate::{
+    copies::DirectoryState,
     ids::{DataDirectoryId, Incarnation, Index, NodeId, View},
     quorum::MEMBERS_MAX,
 };
@@ -45,6 +46,18 @@ pub struct RecoveredVotes {
     pub promised: View,
     /// The last index that the log holds, or reports as possibly lost.
     pub last: Index,
+}
+
+/// What a member tells a peer that runs on a copy of its data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CopyReply {
+    /// From the query.
+    pub asker: Start,
+    /// The data directory and the start of the sender.
+    pub disk: DataDirectoryId,
+    pub start: Start,
+    pub promised: View,
+    pub state: DirectoryState,
 }
 
 /// How a process contradicts a peer's sighting of its data directory.

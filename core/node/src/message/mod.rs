@@ -35,7 +35,7 @@ pub use peer::{
     PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, StateDigest, Unknown, VoteRequest,
 };
 pub use report::{
-    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, ListenerKind, ListenerReport, Rejections, Report,
-    ReportedRole, ScrubStatus, StartupOptions, Status, Storage, Usage, Utilization,
+    Alarm, AlarmKind, Certificate, CopyReport, Expiry, Holder, Host, LastBackup, ListenerKind, ListenerReport,
+    Rejections, Report, ReportedRole, ScrubStatus, StartupOptions, Status, Storage, Usage, Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotMeta};

@@ -7,7 +7,7 @@ use crate::{
     ids::{ClusterId, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, Revision, View},
     message::{
         SnapshotMeta, StartupOptions,
-        lineage::{Lineage, RecoveredVotes, Sighting, Start},
+        lineage::{CopyReply, Lineage, RecoveredVotes, Sighting, Start},
     },
     time::{Nanos, Time},
 };
@@ -276,6 +276,11 @@ pub enum PeerMessage<P = Batch> {
     StateDigest(Box<StateDigest>),
     /// The leader's digest of a state for which the receiver has reported another one. The receiver must stop.
     DigestDiffers(Box<StateDigest>),
+    /// The sender runs on a [copy](crate::copies) of its data directory, and asks for the receiver's state. The field
+    /// is the sender's start.
+    CopyQuery(Start),
+    /// The reply to `CopyQuery`.
+    CopyReply(Box<CopyReply>),
 }
 
 /// A hash of a service's whole state, for a service whose [fingerprint](crate::service::Service::fingerprint) does not
@@ -513,6 +518,8 @@ impl<P> PeerMessage<P> {
                 | PeerMessage::ReadIndex { .. }
                 | PeerMessage::Probe(_)
                 | PeerMessage::ProbeAck(_)
+                | PeerMessage::CopyQuery(_)
+                | PeerMessage::CopyReply(_)
         )
     }
 
@@ -554,6 +561,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::HighWater { view, .. } => *view,
             PeerMessage::AcceptDigest(accept) => accept.view,
             PeerMessage::Promise(promise) => promise.view,
+            PeerMessage::CopyReply(reply) => reply.promised,
             PeerMessage::Standing(status) => View::first_of(status.epoch),
             PeerMessage::Entries { leader_state: leading, .. } => {
                 leading.as_ref().map_or(View::ZERO, |leading| leading.0)
@@ -576,6 +584,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Progress(_)
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_)
+            | PeerMessage::CopyQuery(_)
             | PeerMessage::Forked(_)
             | PeerMessage::Clock(_)
             | PeerMessage::Ping(_)

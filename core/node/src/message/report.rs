@@ -4,6 +4,7 @@ use super::{DefeatReason, Handshake, LinkRejection, Quarantine, Relation, tagged
 use crate::{
     configuration::role::ConfiguredRole,
     configuration::{Configuration, ConfigurationSpec, address::Addresses, layout::Layout, role::Placement},
+    copies::{CopyDecision, CopyEvidence},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     time::{Nanos, Time, unix_time::UnixTime},
 };
@@ -169,6 +170,8 @@ pub struct Report {
     pub service_versions: Option<(u32, u32)>,
     /// How many bytes of a snapshot have arrived, while the node receives one.
     pub snapshot_received: Utilization,
+    /// Set while the member does not vote, because its data directory is a copy.
+    pub copy: Option<CopyReport>,
     /// Filled in by the driver.
     pub host: Host,
 }
@@ -178,8 +181,35 @@ tagged!(Report {
     8 member_startup_options, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreign_members, 21 addresses, 30 is_left_out,
     40 spec, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 service_versions, 46 is_catching_up,
-    47 removed_members, 48 may_shorten_members, 49 snapshot_received, 60 defeat_reason, 61 ancestors,
+    47 removed_members, 48 may_shorten_members, 49 snapshot_received, 60 defeat_reason, 61 ancestors, 62 copy,
 });
+
+/// What a member whose data directory is a [copy](crate::copies) waits for.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CopyReport {
+    /// The voters that have not responded.
+    pub missing: Vec<NodeId>,
+    /// The voters that have committed entries which all copies lack.
+    pub ahead: Vec<NodeId>,
+    /// Whether the member would vote if an operator accepted the copy.
+    pub can_accept: bool,
+}
+
+tagged!(CopyReport { 1 missing, 2 ahead, 3 can_accept });
+
+impl CopyReport {
+    /// The report is empty if the copy has nothing to wait for.
+    pub fn new(evidence: &CopyEvidence<'_>, is_accepted: bool) -> Self {
+        if evidence.decide(is_accepted) != CopyDecision::Wait {
+            return Self::default();
+        }
+        Self {
+            missing: evidence.missing().iter().collect(),
+            ahead: evidence.ahead().iter().collect(),
+            can_accept: evidence.can_resume(),
+        }
+    }
+}
 
 impl Report {
     /// Why the member has yielded to another cluster of its family. For 1.0.0-rc.4, the ancestry is the only clue.

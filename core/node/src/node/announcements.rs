@@ -59,7 +59,12 @@ impl<S: Service> Node<S> {
         // The id includes the incarnation, which is durable once the node participates.
         let votes_at_index =
             self.participates() && self.votes() && self.history.epoch_after(self.applied).epoch == self.epoch();
-        if !votes_at_index || self.origin().is_waiting() || self.replica.member.paxos().has_lost_state() {
+        // The original of a copy may have offered the same id.
+        if !votes_at_index
+            || self.is_unresolved_copy()
+            || self.origin().is_waiting()
+            || self.replica.member.paxos().has_lost_state()
+        {
             return None;
         }
         let number = match self.announcements.last_offer {

@@ -44,6 +44,7 @@ use crate::{
     audit::{self, AuditResult},
     batch::Batch,
     caller::CallerRef,
+    configuration::feature_level::COPIES_FEATURE_LEVEL,
     configuration::{
         Configuration,
         membership::{Addresses, Membership},
@@ -247,7 +248,7 @@ impl<S: Service> Node<S> {
     /// Like [`Node::open`], for a checker. An `observer` gets the recovered state, even if opening then fails. With an
     /// observer, the first step also reports the batches that were executed during the opening.
     pub fn open_with(
-        config: NodeConfig,
+        mut config: NodeConfig,
         service: S,
         seed: u64,
         now: Time,
@@ -267,6 +268,12 @@ impl<S: Service> Node<S> {
         check_recovered(&recovered)?;
         journal.seed = seed;
         journal.lineage_mut().record_start(hash_words([seed, recovered.identity.incarnation.0]) as u32);
+        // Members below this level do not know the messages that confirm a copy.
+        config.options.is_copy &= journal.feature_level() >= COPIES_FEATURE_LEVEL;
+        if config.options.is_copy {
+            // Copies that were made at different times would reject each other, although none is known to be current.
+            journal.lineage_mut().sightings.clear();
+        }
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let StateReplay {
             machine,
@@ -382,6 +389,7 @@ impl<S: Service> Node<S> {
             Input::RevisionFloor(floor) => self.revision_floor = self.revision_floor.max(Some(floor)),
             Input::EnableSuccessorSearch => self.enable_successor_search(),
             Input::SuccessorSearchEnded { number } => self.end_search(out, number),
+            Input::AcceptCopy => self.replica.accept_copy(),
             Input::Newcomer(hello) if self.participates() => {
                 self.with_context(out, |replica, context| {
                     replica.peer_evidence.newcomer_hello_received(context, &replica.member, &hello)
@@ -577,6 +585,12 @@ impl<S: Service> Node<S> {
         self.replica.member.votes()
     }
 
+    /// Whether the data directory still counts as a [copy](crate::Options::is_copy), so that the driver must keep its
+    /// marker.
+    pub fn is_unresolved_copy(&self) -> bool {
+        self.replica.confirmation.is_pending()
+    }
+
     /// The members and the learners, as far as this node knows them.
     pub fn membership(&self) -> Membership {
         self.replica.member.membership(self.now, &self.config.configuration)
@@ -666,6 +680,7 @@ impl<S: Service> Node<S> {
             election_timeout: options.election_timeout,
             service_versions: self.replica.member.binary_version(),
             snapshot_received: self.replica.catch_up.snapshot_received(),
+            copy: self.replica.confirmation.report(&self.replica.member),
             host: Host::default(),
         }
     }
@@ -971,6 +986,11 @@ impl<S: Service> Node<S> {
                 if let Some(unix_ns) = self.time_for_revision() {
                     self.replica.schedule_start_batch(highest, unix_ns);
                 }
+                return;
+            }
+            // Copies do not wait for a clock that is too early, because a skip adds at least 2^32 with any clock.
+            let unix_ns = self.time_for_revision().unwrap_or(self.clocks.unix_ns);
+            if self.replica.schedule_skip(self.machine.highest_number(), unix_ns) {
                 return;
             }
             // Every cluster whose members have a capacity logs the capacities before its first request.

@@ -137,6 +137,9 @@ pub struct Options {
     pub is_successor: bool,
     /// Whether a leader derives a revision from its clock even if that precedes the time that is recorded in the state.
     pub ignore_clock: bool,
+    /// Whether the data directory is a [copy](crate::copies), which may lack votes of its original. The driver passes
+    /// this at every start, until the node reports [`NodeEvent::CopyResolved`](crate::NodeEvent::CopyResolved).
+    pub is_copy: bool,
     /// A node does not open if its state and history take more than this many bytes, because the operating system would
     /// kill it.
     pub opening_bytes_max: u64,
@@ -260,6 +263,7 @@ impl Default for Options {
             replace_after: None,
             is_successor: false,
             ignore_clock: false,
+            is_copy: false,
             opening_bytes_max: u64::MAX,
             startup_options: None,
         }

@@ -34,8 +34,10 @@ pub struct Leader {
     /// Set while this leader's disk is stalled and the others cannot commit without it. The leader then rejects
     /// commands.
     pub(super) is_disk_stalled: bool,
-    /// The batch that starts a restored cluster, to be proposed before the window opens.
+    /// A start entry or a skip entry, to be proposed before the window opens.
     pub(super) start_batch: Option<Batch>,
+    /// Whether a [skip entry](Batch::skip) has been the `start_batch` in this view.
+    pub(super) has_skipped: bool,
     /// When this leader may propose a raise of the revision again, in case the last one was rejected when executed.
     pub(super) next_revision_raise_at: Time,
     /// A change of the configuration, to be proposed next.

@@ -6,6 +6,7 @@
 use super::{election::peer_paces::Paces, identity::links::table::Links, leader::Leader, membership::epochs::Epochs};
 use crate::{
     configuration::role,
+    copies::Trust,
     ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
     log::Log,
     message::{self, Rejection, StartupOptions},
@@ -27,6 +28,8 @@ pub struct Member {
     pub(super) links: Links,
     pub(super) epochs: Epochs,
     pub(super) paces: Paces,
+    /// Whether the data directory may lack votes, because it is a copy.
+    pub(super) trust: Trust,
 }
 
 /// Selects the state that the replica keeps for each role.

@@ -10,7 +10,7 @@
 //! | [`reads`] | [`Reads`] | linearizable reads, and leases |
 //! | [`catch_up`] | [`CatchUp`] | fetching batches, snapshots, eviction and compaction |
 //! | [`membership`] | [`Epochs`] | changes of the configuration, and learners |
-//! | [`identity`] | [`Links`], [`PeerEvidence`] | the handshake and the bootstrap; copied data directories, forks and
+//! | [`identity`] | [`Links`], [`PeerEvidence`], [`Confirmation`] | the handshake and the bootstrap; copied data directories, forks and
 //! diverged states |
 //!
 //! Each of these *parts* changes only its own state, and reads the [`Member`]. The methods of [`Replica`] are the
@@ -49,6 +49,7 @@ pub mod step_context;
 
 use crate::{
     audit::AuditResult,
+    copies::Trust,
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, NodeEvent, Output, StepDown},
@@ -68,7 +69,7 @@ use flow::{
     forwarding::Forwards,
     request_queue::{HasExecuted, RequestQueue},
 };
-use identity::{PeerEvidence, copies::challenge_received, links::table::Links};
+use identity::{PeerEvidence, confirmation::Confirmation, copies::challenge_received, links::table::Links};
 use member::{Member, Role};
 use membership::{epochs::Epochs, is_from_later_epoch, may_process};
 use rand_chacha::ChaCha8Rng;
@@ -91,6 +92,7 @@ pub struct Replica {
     pub(crate) reads: Reads,
     replication: Replication,
     pub(crate) peer_evidence: PeerEvidence,
+    pub(crate) confirmation: Confirmation,
     /// When outstanding requests to peers are next retried.
     retry_at: Time,
     /// The last batch that had commands or changed the revision, and when it was executed.
@@ -135,8 +137,10 @@ impl Replica {
             links,
             epochs: Epochs::new(is_removed),
             paces: Paces::default(),
+            trust: if options.is_copy { Trust::Unconfirmed } else { Trust::Intact },
         };
         let mut replica = Self {
+            confirmation: Confirmation::new(&member),
             member,
             withheld_effects: WithheldEffects::default(),
             forwards: Forwards::new(options),
@@ -205,6 +209,9 @@ impl Replica {
         }
         if is_from_later_epoch(&self.member, message) || !may_process(&self.member, from, message) {
             return self.handle_non_voting(context, from, message);
+        }
+        if self.member.trust == Trust::Unconfirmed && !message.is_allowed_for_learners() {
+            return context.ignore(Ignored::Incomplete);
         }
         self.dispatch(context, received);
     }
@@ -279,6 +286,8 @@ impl Replica {
             PeerMessage::Progress(sighting) => {
                 self.peer_evidence.progress_received(context, &self.member, from, *sighting)
             }
+            PeerMessage::CopyQuery(start) => self.copy_query_received(context, from, start),
+            PeerMessage::CopyReply(reply) => self.copy_reply_received(context, from, *reply),
             PeerMessage::Launched(startup_options) => self.startup_options_received(context, from, startup_options),
             PeerMessage::Standing(status) => self.status_received(context, from, status),
             PeerMessage::Ping(ping) => self.ping_received(context, from, ping),
@@ -385,6 +394,7 @@ impl Replica {
                 Effect::Bootstrapped => self.on_bootstrap_durable(context),
                 Effect::EpochEnded => self.enter_epoch(context),
                 Effect::EpochEntered => self.on_epoch_entered(context),
+                Effect::CopyResolved => self.on_resolution_durable(context),
             }
         }
     }

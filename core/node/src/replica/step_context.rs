@@ -104,6 +104,8 @@ pub enum Effect {
     EpochEnded,
     /// The next epoch is durable on this disk.
     EpochEntered,
+    /// A copy of a data directory has made up for everything that it may have lacked, and that is durable.
+    CopyResolved,
 }
 
 pub type WithheldEffects = SyncQueue<Effect>;

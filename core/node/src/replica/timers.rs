@@ -65,6 +65,8 @@ impl Replica {
         if self.member.is_running() {
             self.measure_pace(context, lateness);
             self.record_last_write(context);
+            self.query_voters(context, self.member.other_members());
+            self.advance_confirmation(context);
             self.retry_prepare(context);
             self.retransmit_late_proposals(context);
             self.requests.backlog.expire(context);

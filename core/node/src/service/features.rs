@@ -19,7 +19,7 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use core::num::NonZeroU64;
+use core::{num::NonZeroU64, ops::Range};
 
 /// Revisions, and watches of the changes between them.
 pub trait Watchable {
@@ -89,6 +89,16 @@ pub trait Watchable {
     /// Called when the restored cluster starts. Revisions and ids continue at `first`, and no earlier revision can
     /// be read or watched.
     fn start_restored(&mut self, _first: u64) {}
+
+    /// Called after the cluster was started from [copies](crate::copies) of its data directories. Revisions continue at
+    /// `first`, because the originals may have issued lower ones. Everything else stays, including the history.
+    fn skip_revisions(&mut self, _first: Revision) {}
+
+    /// The revisions that [`Watchable::skip_revisions`] has left out last. A watch that follows one of them is rejected
+    /// as compacted, because its client may have seen changes that are lost.
+    fn skipped_revisions(&self) -> Option<Range<Revision>> {
+        None
+    }
 
     /// The requests that raise the revision to `revision` and make all earlier revisions unreadable, with a caller who
     /// is permitted to send them. A leader proposes them after a takeover was abandoned. `None` if the service has no

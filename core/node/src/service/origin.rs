@@ -139,8 +139,8 @@ pub enum Origin {
     /// Restored from a backup whose highest revision or id is `highest`. The [`StartEntry`] has not been executed
     /// yet.
     Waiting { highest: u64 },
-    /// Restored from a backup, and the start entry was executed at `index`. New revisions and ids count up from
-    /// `first`.
+    /// The start entry of a restored cluster, or the latest [skip entry](crate::Batch::skip), was executed at `index`.
+    /// New revisions and ids count up from `first`.
     Started { index: Index, first: u64 },
 }
 

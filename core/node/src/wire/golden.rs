@@ -244,11 +244,15 @@ fn state_message_encoding_is_stable() {
           2e0940edbd01026162ac0202010506
         DigestDiffers b50c01000f00000000000000aad56468984d82bc
           2f0940edbd01026162ac0202010506
+        CopyQuery b50c010003000000000000003c45e478d6e7df84
+          300309
+        CopyReply b50c01000c00000000000000117b1d2b3db87a13
+          310309010309ac0202030405
     ";
     check(&messages, expected);
 }
 
-/// Whether the message is about snapshots or about diverged state.
+/// Whether the message is about snapshots, diverged state or copied data directories.
 fn is_state_message(message: &PeerMessage) -> bool {
     matches!(
         message,
@@ -259,6 +263,8 @@ fn is_state_message(message: &PeerMessage) -> bool {
             | PeerMessage::Diverged { .. }
             | PeerMessage::StateDigest(_)
             | PeerMessage::DigestDiffers(_)
+            | PeerMessage::CopyQuery(_)
+            | PeerMessage::CopyReply(_)
     )
 }
 

@@ -188,6 +188,8 @@ impl<P> PeerMessage<P> {
             PeerMessage::Forked(prefix) => PeerMessage::Forked(prefix),
             PeerMessage::Challenge(start) => PeerMessage::Challenge(start),
             PeerMessage::ChallengeAck(start) => PeerMessage::ChallengeAck(start),
+            PeerMessage::CopyQuery(start) => PeerMessage::CopyQuery(start),
+            PeerMessage::CopyReply(ref reply) => PeerMessage::CopyReply(reply.clone()),
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
             PeerMessage::Clock(ref reading) => PeerMessage::Clock(reading.clone()),

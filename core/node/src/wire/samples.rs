@@ -1,12 +1,14 @@
 //! Sample messages of every variant, for the tests.
 
 use crate::{
+    CopyReply,
     batch::{Batch, BatchBuilder, Command, Timestamp},
     caller::Caller,
     configuration::{
         Change, ConfigurationSpec,
         membership::{Addresses, Membership, MembershipEntry},
     },
+    copies::{DirectoryState, Trust},
     ids::{ClusterId, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotMeta,
     message::*,
@@ -233,6 +235,14 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Pong { ping: PING, pause: Nanos(4), sync: Some(Nanos(5)) },
         PeerMessage::StateDigest(state_digest()),
         PeerMessage::DigestDiffers(state_digest()),
+        PeerMessage::CopyQuery(sighting().start),
+        PeerMessage::CopyReply(Box::new(CopyReply {
+            asker: sighting().start,
+            disk: sighting().disk,
+            start: sighting().start,
+            promised: sighting().promised,
+            state: DirectoryState { trust: Trust::Resuming, commit_index: Index(4), last_index: Index(5) },
+        })),
     ]
 }
 

@@ -1,6 +1,7 @@
 //! Members that start from an old copy of their disk.
 
 mod forks;
+mod recognized;
 
 use crate::fixture::{self, Cluster, N0, formatted, run_timeouts, write};
 use iosdb_core::{Capacity, NodeId, Options, RamDisk};

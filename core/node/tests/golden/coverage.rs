@@ -34,6 +34,8 @@ names!(EVENTS, NodeEvent {
     CapacitiesBatch,
     // The tests in `core/node/tests/snapshot_memory/` count this one.
     StateDropped,
+    // The tests in `core/node/tests/copies/` and the simulator check copies.
+    CopyConfirmed, CopyResolved,
     // `scenarios/roles/` has the handovers.
     HandingOver,
     // A quarantine after a copied disk needs the simulator's machines, so the simulator checks it.

@@ -25,6 +25,7 @@ mod read;
 mod restore;
 mod scrub;
 mod sizes;
+mod skip;
 mod snapshot;
 mod timestamps;
 mod stream;
@@ -137,6 +138,8 @@ pub struct Store {
     revision: Revision,
     /// Log time of the last batch.
     log_time: Time,
+    /// The revisions that were [skipped](skip) last.
+    skipped: Option<core::ops::Range<Revision>>,
     entries: Entries,
     history: History,
     leases: Leases,
@@ -221,6 +224,7 @@ impl Store {
             capacity: None,
             revision: Revision(1),
             log_time: Time::ZERO,
+            skipped: None,
             entries: Entries::default(),
             history: History::default(),
             leases: Leases::default(),
@@ -374,6 +378,7 @@ impl Service for Store {
         let state = self.users.combine_hash(state);
         let state = self.timestamps.combine_hash(state);
         let state = self.stream.combine_hash(state);
+        let state = self.skipped.as_ref().map_or(state, |skipped| hash_words([state, skipped.start.0, skipped.end.0]));
         self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
     }
 
@@ -454,6 +459,14 @@ impl Watchable for Store {
 
     fn start_restored(&mut self, first: u64) {
         self.restart_counters_at(first);
+    }
+
+    fn skip_revisions(&mut self, first: Revision) {
+        self.skip_to(first);
+    }
+
+    fn skipped_revisions(&self) -> Option<core::ops::Range<Revision>> {
+        self.skipped.clone()
     }
 
     fn requests_to_skip_to(&self, revision: Revision) -> Option<(Caller, Vec<Vec<u8>>)> {

@@ -149,6 +149,7 @@ impl Store {
         // Members differ in how many compacted changes they still have in memory. So a request that writes, which every
         // member executes, must not read compacted changes.
         let oldest = if pagination == Pagination::Allowed { history.oldest_in_memory() } else { compacted };
+        self.check_not_skipped(range.at)?;
         match (range.at, range.continuation) {
             (Revision(0), _) => Ok(ReadView::CURRENT),
             (Range::NEGATIVE_REVISION, _) => Err(ExecutionError::Compacted(compacted)),

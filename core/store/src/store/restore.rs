@@ -31,6 +31,7 @@ impl Store {
         }
         self.history = History::new(Position(next_position), self.revision);
         self.timestamps.forget_history();
+        self.skipped = None;
         self.alarms.clear();
         self.stream = self.stream.restored();
         self.users.forget_tokens();

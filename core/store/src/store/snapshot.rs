@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! head    00  revision  log time  compacted revision  position of the first change  next lease id  alarm...
+//! skip    04  first skipped revision  revision after the skip, if the cluster has [skipped](super::skip) revisions
 //! stream  30 and 31, if there ever was a request about backups: see [`super::stream`]
 //! users   40 to 47, if there ever was a user or role: see [`super::users`]
 //! times   20 to 22: the clock, the authors, and the timestamps of leases
@@ -32,6 +33,7 @@ use crate::{
     codec::{Codec, Cursor, push_bytes, push_words},
 };
 use alloc::vec::Vec;
+use core::ops::Range;
 use iosdb_core::{
     LeaseId, Nanos, Revision, Time,
     message::Alarm,
@@ -43,6 +45,7 @@ const HEAD: u8 = 0;
 pub(super) const LEASE: u8 = 1;
 pub(super) const ENTRY: u8 = 2;
 const CHANGE: u8 = 3;
+const SKIP: u8 = 4;
 
 /// Whether a snapshot part has the form of the head, which is the first part that the store writes.
 pub(crate) fn is_head(part: &[u8]) -> bool {
@@ -51,9 +54,9 @@ pub(crate) fn is_head(part: &[u8]) -> bool {
     part.first() == Some(&HEAD) && has_length
 }
 
-/// Whether a part records a past change: a change in the history, or a row of the backup [`stream`].
+/// Whether a part records a past change: a change in the history, a skip, or a row of the backup [`stream`].
 pub(crate) fn is_change(part: &[u8]) -> bool {
-    matches!(part.first(), Some(&(CHANGE | stream::ROW)))
+    matches!(part.first(), Some(&(CHANGE | SKIP | stream::ROW)))
 }
 
 /// The progress of a snapshot.
@@ -61,6 +64,8 @@ pub(crate) fn is_change(part: &[u8]) -> bool {
 pub(super) struct SnapshotProgress {
     /// The first part, until it is written to the snapshot.
     head: Option<Vec<u8>>,
+    /// The skipped revisions, until they are written to the snapshot.
+    skipped: Option<Range<Revision>>,
     pub entries: EntryCapture,
     /// Whether the entries and changes that only this snapshot keeps in memory are written before all others.
     pub writes_saved_first: bool,
@@ -93,6 +98,7 @@ impl Store {
         let entries = EntryCapture::begin(self.revision, self.history.end());
         self.snapshot_progress = Some(SnapshotProgress {
             head: Some(head),
+            skipped: self.skipped.clone(),
             entries,
             writes_saved_first: false,
             must_stay_ordered: false,
@@ -105,6 +111,11 @@ impl Store {
         let Some(snapshot_progress) = &mut self.snapshot_progress else { return Captured::End };
         if let Some(head) = snapshot_progress.head.take() {
             part.extend_from_slice(&head);
+            return Captured::Returned;
+        }
+        if let Some(skipped) = snapshot_progress.skipped.take() {
+            part.push(SKIP);
+            push_words(part, [skipped.start.0, skipped.end.0]);
             return Captured::Returned;
         }
         if let Some(captured) = self.stream.snapshot_next(part).or_else(|| self.users.snapshot_next(part)) {
@@ -192,6 +203,11 @@ impl Store {
                     self.set_alarm(Alarm::decode(&mut part)?, true)?;
                 }
                 Some(())
+            }
+            SKIP => {
+                let skipped = Revision(part.u64()?)..Revision(part.u64()?);
+                let is_valid = part.is_empty() && skipped.start <= skipped.end && skipped.end <= self.revision;
+                is_valid.then(|| self.skipped = Some(skipped))
             }
             LEASE => {
                 let lease = LeaseId(part.u64()?);

@@ -186,6 +186,20 @@ impl Store {
         }
     }
 
+    /// Continues the stream as if it had had `row_count` rows, all of them removed. An archive may end with changes
+    /// that the cluster has lost, so its writer must find a gap, and take a new base.
+    pub(super) fn skip_in_stream(&mut self, row_count: u64) {
+        let Stream { state, rows, .. } = &mut self.stream;
+        if state.first.is_none() {
+            return;
+        }
+        while let Some(&oldest) = rows.keys().next() {
+            rows.set(oldest, None);
+        }
+        state.next_row = row_count.min(SNAPSHOT_COUNTER_MAX / 4).max(state.next_row + 1);
+        state.first = Some(self.history.end().0 + state.next_row);
+    }
+
     pub(super) fn execute_backup(
         &mut self,
         request: BackupRequest,

@@ -24,6 +24,7 @@ impl Store {
         if scope.first < self.history.compacted() {
             return Err(ExecutionError::Compacted(self.history.compacted()));
         }
+        self.check_not_skipped(Revision(scope.first.0.saturating_sub(1)))?;
         if scope.first > self.revision.next() || scope.last > self.revision {
             return Err(ExecutionError::FutureRevision(self.revision));
         }

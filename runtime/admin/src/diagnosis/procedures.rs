@@ -39,6 +39,7 @@ fn last_resort(procedure: &Procedure, problem: &Problem, members: &[PolledMember
         Procedure::StopAndRejoin => stop_and_replace(member(), members),
         Procedure::JoinOtherCluster => quarantine::join_other_cluster(&subject(), step),
         Procedure::Resume => quarantine::resume(&subject(), step),
+        Procedure::AcceptCopy { has_missing_voters } => quarantine::accept_copy(member(), *has_missing_voters),
         Procedure::ReplaceVoter => {
             let arguments = format!("member replace {} --timeout 10m", subject().status.node.0);
             let hint = ios_command(member(), "if the old disk is permanently lost, make it a voter now", &arguments);

@@ -117,6 +117,16 @@ pub(super) fn resume(subject: &Subject<'_>, step: &Step) -> LastResort {
     }
 }
 
+pub(super) fn accept_copy(member: &PolledMember, has_missing_voters: bool) -> LastResort {
+    let lost = if has_missing_voters { "the originals and the missing members" } else { "the originals" };
+    let text =
+        format!("only if {lost} are permanently lost, accept the copy, and give up the writes that only they have");
+    match &member.start {
+        Some(start) => LastResort::at(member, &text, [recover(start, "accept")]),
+        None => format!("{text}: `ios recover accept DIRECTORY`").into(),
+    }
+}
+
 /// The procedure by which the examined member joins the cluster of `other` with an empty data directory.
 fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
     let member = subject.member;

@@ -152,6 +152,15 @@ pub(super) fn hint(problem: &Problem, members: &[PolledMember]) -> Hint {
             is running, stop this copy. If the original data directory still exists, start the member with that \
             directory"
             .into(),
+        Step::ConfirmCopy => {
+            "start the members that it cannot reach, or check the network. It votes by itself once they \
+            have responded. If its original data directory still exists, you can start it with that directory instead"
+                .into()
+        }
+        Step::ReplaceOldCopies => {
+            "start the members that run on copies with their original data directories, because the copies are old"
+                .into()
+        }
         Step::KeepDirectory => quarantine::keep_directory(),
         Step::FindOriginalDisk => quarantine::find_original_disk(&subject()),
         Step::RedirectClients => quarantine::redirect_clients(&subject()),

@@ -247,6 +247,8 @@ fn further_remedies() -> Vec<Remedy> {
         Step::Remount.or_else(Procedure::StopAndRejoin),
         Step::RestoreIdentity { other: 0 }.or_else(Procedure::StopAndRejoin),
         Step::WaitForVote.or_else(Procedure::ReplaceVoter),
+        Step::ConfirmCopy.or_else(Procedure::AcceptCopy { has_missing_voters: true }),
+        Step::ReplaceOldCopies.or_else(Procedure::AcceptCopy { has_missing_voters: false }),
         Step::StartMembers.or_else(Procedure::TakeOver { survivor: 1 }),
     ]);
     remedies

@@ -169,6 +169,7 @@ mod tests {
         assert_eq!(kept_after_adding(2 * bytes), Some(vec![1]));
         assert_eq!(kept_after_adding(2 * bytes), Some(vec![1, 2]));
         assert_eq!(kept_after_adding(2 * bytes), Some(vec![2, 3]));
-        assert_eq!((0..3).filter_map(|_| kept_after_adding(u64::MAX)).last(), Some(vec![3, 4, 5, 6]));
+        (0..2).for_each(|_| drop(kept_after_adding(u64::MAX)));
+        assert_eq!(kept_after_adding(u64::MAX), Some(vec![3, 4, 5, 6]));
     }
 }

@@ -5,6 +5,7 @@
 //! genesis                   the configuration that the cluster was bootstrapped with; its hash is in the identity
 //! metadata, metadata.copy   the token, the addresses of the members, and a quarantine
 //! space                     the most disk space that the member has measured at any startup
+//! marker                    its own birth time, which differs in a copy; `marker.accepted` after `ios recover accept`
 //! for-tests                 empty; only a member with this file may inject faults into calls
 //! events                    the history of the member, for `ios events`
 //! log/00000001.seg          segments of the journal
@@ -17,6 +18,7 @@
 
 mod aside;
 mod directory_handle;
+mod marker;
 mod member;
 mod metadata;
 mod guarded;
@@ -28,6 +30,7 @@ mod tests;
 pub(crate) use aside::AsideStore;
 pub(crate) use directory_handle::DirectoryHandle;
 pub use guarded::GuardedPath;
+pub(crate) use marker::MarkerWriter;
 pub use member::{DirectoryState, MemberDirectory};
 pub(crate) use metadata::MetadataWriter;
 pub use owner::Owner;

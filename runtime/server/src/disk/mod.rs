@@ -268,8 +268,8 @@ impl Worker {
 
 /// A failure does not stop the member, because a fork is rare, and the cluster may need this member's vote.
 fn set_aside(files: &Files, store: &AsideStore) {
-    const PROBLEM: &str = "cannot compare this member's log with the snapshot that replaces it. If a member was started \
-        from an old copy of its disk, the log may hold writes that the cluster has lost";
+    const PROBLEM: &str = "cannot compare this member's log with the snapshot that replaces it. If a member was \
+        started from an old copy of its disk, the log may hold writes that the cluster has lost";
     let written_segment = files.health().state().written_segment;
     match store.add(written_segment) {
         Ok(path) => tracing::warn!("{PROBLEM}. The old files are kept in {}, and may be deleted", path.display()),

@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::{
     Input, Time, UnixTime,
-    diagnosis::conditions::{QUARANTINED, REFUSED},
+    diagnosis::conditions::{COPIED_DIRECTORY, QUARANTINED, REFUSED},
     lifecycle::{Gate, Metadata},
     links::{GatePolicy, LinkInput, SearchRequest, Topology},
     service::Service,
@@ -144,12 +144,13 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Logs the recovery procedure if this member is quarantined or rejected by its peers. Such a member never serves
-    /// until an operator intervenes, and the operator may have nothing but its log.
+    /// Logs the recovery procedure if this member is quarantined, rejected by its peers, or a copy that waits. Such a
+    /// member may never serve until an operator intervenes, and the operator may have nothing but its log.
     fn log_recovery_procedure(&mut self) {
         let Some(overview) = &self.overview.latest else { return };
-        let active_condition =
-            [QUARANTINED, REFUSED].into_iter().find(|condition| condition.describe(&overview.own).is_some());
+        let active_condition = [QUARANTINED, REFUSED, COPIED_DIRECTORY]
+            .into_iter()
+            .find(|condition| condition.describe(&overview.own).is_some());
         let name = active_condition.map(|condition| condition.name);
         if std::mem::replace(&mut self.gate.logged_condition, name) == name {
             return;

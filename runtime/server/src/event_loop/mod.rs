@@ -17,6 +17,7 @@
 pub(crate) mod first_service;
 pub(crate) mod fragmentation;
 pub(crate) mod gate;
+pub(crate) mod marker;
 mod relays;
 mod cluster_queries;
 
@@ -100,6 +101,7 @@ pub(crate) struct EventLoop<S> {
     pub(crate) clients: Clients,
     workers: Workers,
     gate: gate::GateDriver,
+    marker: marker::MarkerDriver,
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) event_logger: NodeEventLogger,
@@ -143,6 +145,7 @@ pub(crate) struct Resources {
     pub(crate) host_info: HostInfo,
     pub(crate) overview: OverviewCollector,
     pub(crate) gate: gate::GateDriver,
+    pub(crate) marker: marker::MarkerDriver,
 }
 
 /// State of one loop iteration. The buffers are kept to reuse their memory.
@@ -207,6 +210,7 @@ impl<S: Service> EventLoop<S> {
             host_info,
             overview,
             gate,
+            marker,
         } = resources;
         let audit_log = AuditLog::new(node.status().last_index);
         let meter = Meter::new(clock.now(), unix_ns(), slow_log.payload_describer);
@@ -220,6 +224,7 @@ impl<S: Service> EventLoop<S> {
             workers,
             disk,
             gate,
+            marker,
             stop,
             event_logger,
             event_log,
@@ -250,6 +255,7 @@ impl<S: Service> EventLoop<S> {
         self.update_members();
         let now = self.clock.now();
         self.update_gate(now);
+        self.state.inputs.extend(self.marker.update(now, &self.node));
         loop {
             if let Err(error) = self.wait(&mut events) {
                 return ExitReason::Poll(error);
@@ -273,6 +279,7 @@ impl<S: Service> EventLoop<S> {
                 }
                 Some(ExitReason::Stopped) => {
                     let now = self.clock.now();
+                    self.marker.stop(&self.node);
                     self.publish_status(now);
                     self.workers.flush(member_status(&self.node, &self.disk, now));
                     self.clients.stop(&mut self.poll, &mut self.clock);
@@ -494,6 +501,7 @@ impl<S: Service> EventLoop<S> {
         if self.monitor.deadline() <= now {
             self.disk.expire_latency_samples(now);
             self.update_gate(now);
+            self.state.inputs.extend(self.marker.update(now, &self.node));
             self.peers.step(now, LinkInput::CheckCertificates, &mut self.state.inputs);
             self.audit_log.expire(now);
             let report = self.report(now);
@@ -591,6 +599,7 @@ impl<S: Service> EventLoop<S> {
                     self.event_log.observe_node_event(&event, &self.node);
                     members_changed |= matches!(event, NodeEvent::Entered { .. } | NodeEvent::Installed { .. });
                     match event {
+                        NodeEvent::CopyResolved => inputs.extend(self.marker.update(now, &self.node)),
                         NodeEvent::LogIncomparable { .. } => self.disk.set_files_aside(),
                         NodeEvent::Slow { .. } => self.slow_log.log_requests(*step_started_at, now, &event),
                         NodeEvent::Opened { .. } | NodeEvent::Entered { .. } => {

@@ -209,6 +209,13 @@ impl EventLog {
                     format!("found that its file {file} is corrupted or missing"),
                 );
             }
+            NodeEvent::CopyConfirmed { resumes: false, .. } => {
+                self.record("repair", INFO, "started from a copy of its data directory, which the others repair".into())
+            }
+            NodeEvent::CopyConfirmed { resumes: true, .. } => {
+                let text = "started from a copy of its data directory that may lack writes, so revisions are skipped";
+                self.record("repair", WARNING, text.into())
+            }
             NodeEvent::LogIncomparable { .. } => {
                 let text = "could not compare its log with another member's snapshot before it loaded that snapshot";
                 self.record("repair", INFO, text.into())

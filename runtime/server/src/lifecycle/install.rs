@@ -152,7 +152,8 @@ pub fn seal(data: &Path) -> Result<(), ServerError> {
 pub(super) fn seal_open(data: &Path, disk: &mut Directory) -> Result<(), ServerError> {
     let action = journal::seal(disk)
         .map_err(|error| ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) })?;
-    perform(disk.directory_handle(), action)
+    perform(disk.directory_handle(), action)?;
+    Ok(disk.directory_handle().remove_marker_of_original()?)
 }
 
 fn random() -> Result<u128, ServerError> {

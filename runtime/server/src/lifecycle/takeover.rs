@@ -90,9 +90,14 @@ impl<S: Service + Send> Takeover<S> {
         let revision = handshake.revision;
         let corruption_warning = is_corrupted
             .then(|| "this disk is corrupted, so a backup or another disk may have more of the data".to_owned());
+        let copy_warning = self
+            .directory
+            .is_copy()
+            .then(|| "this data directory is a copy, so its original may have later writes".to_owned());
         abandonment_warning
             .into_iter()
             .chain(fresher_hint)
+            .chain(copy_warning)
             .chain(corruption_warning)
             .chain([format!("this disk ends at revision {revision}. Writes after index {certain} may be lost{time}")])
             .collect()
@@ -136,7 +141,8 @@ fn read_survivor<S: Service>(
     let genesis = directory.genesis(&config.configuration);
     let mut metadata = directory.metadata();
     let disk = SurvivingDisk::read(&genesis, &config.options, service, directory);
-    let disk = disk.map_err(|error| ServerError::Open { data: config.data.clone(), error })?;
+    let mut disk = disk.map_err(|error| ServerError::Open { data: config.data.clone(), error })?;
+    disk.is_copy = directory.is_copy();
     let members = disk.identity.entered.as_ref().map_or(genesis.members(), |epoch| &epoch.spec.members);
     for (id, configured) in config.options.addresses.iter().filter(|(id, _)| members.contains(id)) {
         let known = metadata.addresses.entry(*id).or_insert_with(|| configured.clone());

@@ -205,6 +205,12 @@ coverage_points! {
     TakeoverWaitsForStart = "takeover_waits_for_start",
     /// A copy of a data directory becomes a separate cluster.
     ClusterCloned = "cluster_cloned",
+    /// A member on a recognized copy votes again, and lets a leader repair its log.
+    CopyRepaired = "copy_repaired",
+    /// A member on a recognized copy votes again, although nobody can repair its log.
+    CopyResumed = "copy_resumed",
+    /// The operator accepts a copy that may lack writes.
+    CopyAccepted = "copy_accepted",
     /// A member with a new address exits, because its `--force-new-cluster` has had no effect.
     MovedMemberExits = "moved_member_exits",
     /// A restored member obeys a shortened list of members.

@@ -10,8 +10,8 @@ use crate::{
         Action, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Liveness, MessageKind, NodeSelector, Override,
         Percent, Scenario, Target, Trigger,
         faults::{
-            BitRot, BitRotPart, CopyDisk, Corruption, Crash, CrashAll, CrashKind, FakeSyncs, Isolate, MakeReadable,
-            Partition, PartitionGroups, Pause, Ppm, RestoreDisk, Skew, WipeDisk,
+            BitRot, BitRotPart, CopiedFiles, CopyDisk, Corruption, Crash, CrashAll, CrashKind, FakeSyncs, Isolate,
+            MakeReadable, Partition, PartitionGroups, Pause, Ppm, RestoreDisk, Skew, WipeDisk,
         },
     },
     world::fault_budget::quorums_share_reliable_disk,
@@ -401,7 +401,7 @@ pub(super) fn restore_old_disk_copy(rng: &mut Sampler, scenario: &mut Scenario) 
             Crash { node: target, crash_kind: CrashKind::power_loss_if(rng.coin()), restart_after: downtime }.into(),
         );
     }
-    add_line(at + Nanos::millis(60).0 + gap(rng), RestoreDisk { node: target }.into());
+    add_line(at + Nanos::millis(60).0 + gap(rng), RestoreDisk { node: target, files: CopiedFiles(false) }.into());
 }
 
 /// Adds more corruption than the protocol promises to survive, on any member. The corruption is detected soon after.

@@ -14,6 +14,7 @@ mod cluster;
 mod combinations;
 mod connection_limits;
 mod contested_index;
+mod copies;
 mod faults;
 mod sampler;
 pub(crate) mod dry_run;
@@ -92,6 +93,11 @@ pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     }
     let roles_rng = &mut Sampler::substream(seed, Substream::Roles);
     let is_ordinary = profile == Profile::Protocol || profile == Profile::Service;
+    if is_ordinary {
+        copies::add_copies(&mut scenario);
+    } else if scenario.is_fleet {
+        copies::add_fleet_copies(&mut scenario);
+    }
     if (profile == Profile::Sites || is_ordinary && roles_rng.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
         roles::add_roles(roles_rng, &mut scenario);
         if profile == Profile::Sites || roles_rng.coin() {

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::scenario::{
     Action, Condition, Override, Scenario, Target, Trigger,
-    faults::{AutoReplace, BitRot, ClockShift, CloneMember, SetDate},
+    faults::{AutoReplace, BitRot, ClockShift, CloneMember, CopiedFiles, SetDate},
 };
 use iosdb_core::{Index, Nanos, NodeSet, backup::RESTORE_GAP};
 
@@ -20,7 +20,7 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
     if rng.one_in(4) {
         let at = time_after_start(rng, scenario);
         let node = rng.fault_target(scenario.cluster.nodes);
-        add(scenario, at, CloneMember { node });
+        add(scenario, at, CloneMember { node, files: CopiedFiles(false) });
     }
     if rng.one_in(4) {
         (0..rng.range(1, 2)).for_each(|_| set_wrong_wall_clocks(rng, scenario));
@@ -51,7 +51,7 @@ pub(super) fn vary_arguments(scenario: &mut Scenario) {
 }
 
 /// A time at which a cluster usually has had its first leader.
-fn time_after_start(rng: &mut Sampler, scenario: &Scenario) -> u64 {
+pub(super) fn time_after_start(rng: &mut Sampler, scenario: &Scenario) -> u64 {
     let run = scenario.run.0;
     rng.uniform_nanos((2 * scenario.cluster.options.election_timeout.0).min(run / 2), run * 8 / 10)
 }

@@ -110,6 +110,8 @@ pub(crate) enum Substream {
     ReturningMembers,
     /// Whether a seed of a mixed sweep has the profile `import`.
     Import = 180,
+    /// Whether members start from copies that they recognize.
+    RecognizedCopies = 200,
 }
 
 /// Samples integers from one random sequence.

@@ -154,8 +154,12 @@ impl MessageFields {
             PeerMessage::BatchesAsk { view, .. } => (MessageKind::BatchesAsk, Some(*view), None),
             PeerMessage::Batches { batches } => (MessageKind::Batches, None, batches.first().map(|batch| batch.0)),
             PeerMessage::Progress(_) => (MessageKind::Progress, None, None),
-            PeerMessage::Probe(_) | PeerMessage::Challenge(_) => (MessageKind::Probe, None, None),
-            PeerMessage::ProbeAck(_) | PeerMessage::ChallengeAck(_) => (MessageKind::ProbeAck, None, None),
+            PeerMessage::Probe(_) | PeerMessage::Challenge(_) | PeerMessage::CopyQuery(_) => {
+                (MessageKind::Probe, None, None)
+            }
+            PeerMessage::ProbeAck(_) | PeerMessage::ChallengeAck(_) | PeerMessage::CopyReply(_) => {
+                (MessageKind::ProbeAck, None, None)
+            }
             PeerMessage::Accepted { view, index, .. } => (MessageKind::Accepted, Some(*view), Some(*index)),
             PeerMessage::Chosen { view, index, .. } => (MessageKind::Chosen, Some(*view), Some(*index)),
             PeerMessage::Heartbeat { view, .. } => (MessageKind::Heartbeat, Some(*view), None),
@@ -343,6 +347,8 @@ impl EventKind {
             | NodeEvent::Reassigned { .. }
             | NodeEvent::SnapshotLost { .. }
             | NodeEvent::LogIncomparable { .. }
+            | NodeEvent::CopyConfirmed { .. }
+            | NodeEvent::CopyResolved
             | NodeEvent::BatchUnreadable { .. }
             | NodeEvent::Corrupted { .. }
             | NodeEvent::Restored { .. }

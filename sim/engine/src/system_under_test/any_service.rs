@@ -191,6 +191,14 @@ impl Watchable for AnyService {
         delegate!(self, service => service.start_restored(first));
     }
 
+    fn skip_revisions(&mut self, first: Revision) {
+        delegate!(self, service => service.skip_revisions(first));
+    }
+
+    fn skipped_revisions(&self) -> Option<std::ops::Range<Revision>> {
+        delegate!(self, service => service.skipped_revisions())
+    }
+
     fn requests_to_skip_to(&self, revision: Revision) -> Option<(iosdb_core::Caller, Vec<Vec<u8>>)> {
         delegate!(self, service => service.requests_to_skip_to(revision))
     }

@@ -150,6 +150,7 @@ impl World {
             if status.leader.is_none()
                 || status.applied < index
                 || status.log_incomplete
+                || node.is_unresolved_copy()
                 || status.unreadable_entries > 0
             {
                 return None;

@@ -800,6 +800,7 @@ impl World {
         if is_fleet {
             self.check_fleet_event(id, node_event);
         }
+        self.observe_copy_event(id, node_event);
         let process = &mut self.processes[usize::from(id.0)];
         match node_event {
             NodeEvent::Leading { view, .. } => process.led_view = Some(*view),

@@ -215,6 +215,7 @@ impl World {
             ghost.on_open(local_time, member, recovered);
             ghost.on_restart(now, member, recovered);
         });
+        self.observe_marker(id);
     }
 
     /// Opens a node from the contents of its disk. In a fleet, starts the process that may open it later. Returns false
@@ -283,10 +284,7 @@ impl World {
     ) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let is_random = self.scenario.cluster.upgrades;
         let is_healed = self.is_healed(id);
-        let capacity = self.scenario.cluster.capacities.then(|| self.generate_capacity(id));
-        let upgraded_capacity = capacity
-            .filter(|_| self.scenario.cluster.upgraded_capacities)
-            .map(|capacity| self.upgraded_capacity(id, capacity));
+        let (capacity, upgraded_capacity) = self.capacities_of(id, id);
         let service = self.empty_service();
         let may_be_rejected = self.may_old_binary_be_rejected();
         let old_service = self.system_under_test.as_ref().and_then(|system| Some(system.old.as_ref()?.service.clone()));
@@ -311,6 +309,7 @@ impl World {
             config.options.capacity = capacity;
             config.options.upgraded_capacity = upgraded_capacity.filter(|_| !keeps_first_level);
             config.options.has_syncs = has_syncs;
+            config.options.is_copy = process.is_copy;
             config.options.replace_after = process.new_disk.as_mut().map(|new_disk| new_disk.begin_wait(now));
             let service = old_service
                 .as_ref()

@@ -28,29 +28,31 @@ impl World {
 
     /// The capacity with which a member starts: the scenario's limits, raised by a random 0 to 4 quarters. A member
     /// with a new disk gets the largest quota, because liveness may depend on its promotion.
-    pub(super) fn generate_capacity(&mut self, id: NodeId) -> Capacity {
+    fn generate_capacity(&mut self, id: NodeId) -> Capacity {
         let cluster = &self.scenario.cluster;
         let process = &self.processes[usize::from(id.0)];
         let quarters = self.choose.between(0, 4, Stream::Capacity, &[id.0.into(), process.incarnation.into()]);
         let raise = |bytes: u64, quarters| bytes.saturating_add(bytes / 4 * quarters);
-        let capacity = Capacity {
+        Capacity {
             quota_bytes: raise(cluster.quota_bytes, if process.has_joined { 4 } else { quarters }),
             service_bytes: raise(cluster.history_bytes, quarters),
             ..Capacity::UNLIMITED
-        };
-        self.emit(Kind::CapacityAnnounced { id, capacity: &capacity });
-        capacity
+        }
     }
 
-    /// The capacity of a member from feature level 2 on: twice as much as below that level.
-    pub(super) fn upgraded_capacity(&mut self, id: NodeId, first: Capacity) -> Capacity {
-        let capacity = Capacity {
+    /// The options `capacity` and `upgraded_capacity` of the member `id`, which starts now on this machine. From
+    /// feature level 2 on, a member has twice as much as below that level.
+    pub(super) fn capacities_of(&mut self, machine_id: NodeId, id: NodeId) -> (Option<Capacity>, Option<Capacity>) {
+        let first = self.scenario.cluster.capacities.then(|| self.generate_capacity(machine_id));
+        let upgraded = first.filter(|_| self.scenario.cluster.upgraded_capacities).map(|first| Capacity {
             quota_bytes: first.quota_bytes.saturating_mul(2),
             service_bytes: first.service_bytes.saturating_mul(2),
             ..first
-        };
-        self.emit(Kind::CapacityAnnounced { id, capacity: &capacity });
-        capacity
+        });
+        for capacity in first.iter().chain(&upgraded) {
+            self.emit(Kind::CapacityAnnounced { id, capacity });
+        }
+        (first, upgraded)
     }
 
     /// Called when a member reports that it has reached a limit. The time bounds of the availability oracle assume the

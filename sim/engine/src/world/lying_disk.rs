@@ -102,7 +102,10 @@ impl World {
         if !self.ghost().is_incarnation_durable(id, incarnation) || self.has_joined(id) {
             return false;
         }
+        let would_recognize_copy = self.plan_restores_files()
+            && self.protects_against_copies(id, self.processes[usize::from(id.0)].disk.clone());
         let process = &mut self.processes[usize::from(id.0)];
+        process.would_recognize_copy = would_recognize_copy;
         process.disk.save_copy();
         process.incarnation_at_copy = Some(incarnation);
         self.budget.record_copy(id);
@@ -115,24 +118,33 @@ impl World {
         true
     }
 
+    fn plan_restores_files(&self) -> bool {
+        self.scenario.plan.iter().any(|line| matches!(&line.action, Action::RestoreDisk(restore) if restore.files.0))
+    }
+
     /// The incarnation of a node whose disk may start to lie or be copied, and so may be rolled back later. Returns
-    /// `None` if the node is not running, or if its disk is lying already or is an old copy.
+    /// `None` if the node is not running, or if its disk is lying already or is a copy.
     fn incarnation_for_rollback(&self, id: NodeId) -> Option<Incarnation> {
-        let Process { node, disk, disk_version, .. } = &self.processes[usize::from(id.0)];
-        let node = node.as_ref().filter(|_| !disk.is_lying() && *disk_version == DiskVersion::Current);
+        let Process { node, disk, disk_version, is_copy, .. } = &self.processes[usize::from(id.0)];
+        let node = node.as_ref().filter(|_| !disk.is_lying() && !is_copy && *disk_version == DiskVersion::Current);
         node.map(|node| node.status().incarnation)
     }
 
-    /// Replaces the contents of a disk with the copy, if rules 5 and 6 of the fault budget allow it.
-    pub(super) fn restore_disk(&mut self, id: NodeId) -> bool {
+    /// Replaces the contents of a disk with the copy, if rule 5, 6 or 8 of the fault budget allows it. With
+    /// `copies_files`, the member may recognize the copy.
+    pub(super) fn restore_disk(&mut self, id: NodeId, copies_files: bool) -> bool {
         let position = usize::from(id.0);
         let Process { incarnation_at_copy: copied_in, disk_version, .. } = &self.processes[position];
         let Some(copied_in) = copied_in.filter(|_| *disk_version == DiskVersion::Current) else { return false };
-        let undetected = self.scenario.cluster.is_unsafe
-            || self.ghost().is_incarnation_durable(id, copied_in)
-                && self.budget.may_lose_data_undetected(id)
-                && !self.ghost().has_campaigned(id)
-                && (!self.has_peer_evidence(id) || self.budget.may_wipe(id, self.is_bootstrapped()));
+        let is_recognized = copies_files && self.processes[position].would_recognize_copy;
+        // Peers that have seen a vote which the copy lacks reject it for good.
+        let may_vote_again = self.ghost().is_incarnation_durable(id, copied_in)
+            && (!self.has_peer_evidence(id) || self.budget.may_wipe(id, self.is_bootstrapped()));
+        let is_survivable = match is_recognized {
+            true => self.budget.may_run_on_copy(id),
+            false => self.budget.may_lose_data_undetected(id) && !self.ghost().has_campaigned(id),
+        };
+        let undetected = self.scenario.cluster.is_unsafe || may_vote_again && is_survivable;
         let next = Incarnation(copied_in.0 + 1);
         let will_be_rejected = self.budget.may_restore_outdated_copy(id, self.is_bootstrapped())
             && self.has_peer_evidence(id)
@@ -155,16 +167,20 @@ impl World {
         process.disk.restore_copy();
         process.incarnation_at_copy = None;
         process.disk_version = disk_version;
-        self.budget.record_restore(id, undetected);
-        self.ghost().resolve_rollback(id, undetected);
+        self.budget.record_restore(id, undetected, is_recognized);
         if !undetected {
+            self.ghost().resolve_rollback(id, false);
             self.ghost().mark_rejected(id);
-        }
-        self.outcome.counters.count(if undetected {
-            Counter::OldCopiesUndetectable
+            self.outcome.counters.count(Counter::OldCopiesDetectable);
+        } else if is_recognized {
+            self.ghost().roll_back_to_copy(id);
         } else {
-            Counter::OldCopiesDetectable
-        });
+            self.ghost().resolve_rollback(id, true);
+            self.outcome.counters.count(Counter::OldCopiesUndetectable);
+        }
+        if is_recognized {
+            self.record_recognized_copy(id);
+        }
         self.trace_member_fault(id, || FaultText {
             label: "old copy",
             trace: "disk holds an old copy".into(),

@@ -85,6 +85,7 @@ mod node_events;
 pub mod plan;
 pub mod process;
 mod rebuilding;
+mod recognized_copies;
 mod rehearsal;
 mod resources;
 mod script;

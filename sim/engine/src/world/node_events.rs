@@ -45,6 +45,8 @@ fn counter_of(node_event: &NodeEvent) -> Option<Counter> {
         | NodeEvent::Slow { .. }
         | NodeEvent::LimitReached(_)
         | NodeEvent::LogIncomparable { .. }
+        | NodeEvent::CopyConfirmed { .. }
+        | NodeEvent::CopyResolved
         | NodeEvent::BatchUnreadable { .. }
         | NodeEvent::Corrupted { .. }
         | NodeEvent::Admin { .. }

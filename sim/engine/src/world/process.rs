@@ -79,6 +79,10 @@ pub struct Process {
     pub incarnation_at_copy: Option<Incarnation>,
     /// Whether the member's disk is current or is an old copy.
     pub disk_version: DiskVersion,
+    /// Whether the marker of the data directory shows that it is a copy.
+    pub is_copy: bool,
+    /// Whether the member would recognize the copy that was taken of its directory, if only the files were restored.
+    pub would_recognize_copy: bool,
     /// Whether the machine is a spare: its disk is not formatted yet, or its member was removed and has stopped.
     pub is_spare: bool,
     /// Whether the member has ever joined with a new disk.
@@ -145,6 +149,8 @@ impl Process {
             peer_incarnations: vec![Incarnation::default(); peers],
             incarnation_at_copy: None,
             disk_version: DiskVersion::Current,
+            is_copy: false,
+            would_recognize_copy: false,
             is_spare: false,
             has_joined: false,
             has_requested_vote: false,

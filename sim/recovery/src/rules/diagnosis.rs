@@ -191,7 +191,7 @@ fn advice_for(problems: &[Problem], examined: &[(MachineId, Examined)], reports:
                 | LastResort::StopAndRejoin
                 | LastResort::JoinOtherCluster
                 | LastResort::EmptyDifferingMember => last_resorts.extend(subject.map(Advice::Empty)),
-                LastResort::ReplaceVoter | LastResort::DeleteKeys => {}
+                LastResort::ReplaceVoter | LastResort::DeleteKeys | LastResort::AcceptCopy { .. } => {}
             }
         }
     }

@@ -47,6 +47,16 @@ pub enum Recover {
         #[arg(long, requires = "abandon")]
         ignore_clock: bool,
     },
+    /// Let a member vote with a copy of its data directory, although the copy may lack acknowledged writes
+    ///
+    /// A member that starts from a copy waits until enough other members have confirmed it. Use this command only if
+    /// those members and the original directory are permanently lost. The cluster then gives up the writes that only
+    /// they have, and skips to a much higher revision. You do not have to stop the member.
+    #[command(before_help = "Example:\n  ios recover accept /var/lib/ios")]
+    Accept {
+        /// Data directory of the member
+        data: PathBuf,
+    },
     /// Prevent a stopped member from ever voting again, so that a new cluster can start from its data
     ///
     /// The data directory keeps its contents, but `ios serve` no longer starts on it. This cannot be undone.

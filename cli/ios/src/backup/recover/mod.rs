@@ -58,6 +58,7 @@ pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
             }
             takeover::resume(global, data, *abandon, Revision(revision.unwrap_or(0)))
         }
+        Recover::Accept { data } => accept(global, data),
         Recover::Seal { data } => seal(global, data),
         Recover::Show { data } if is_json(global) => {
             print_line(SurvivingDisks::read(global, data)?.to_json()).map(|()| Exit::Ok)
@@ -69,6 +70,22 @@ pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
 
 fn is_json(global: &Global) -> bool {
     global.output == Some(Format::Json)
+}
+
+fn accept(global: &Global, path: &Path) -> Result<Exit, CommandError> {
+    let is_accepted = Directory::accept_copy(path).map_err(|error| CommandError::server(error.into()))?;
+    if is_accepted {
+        print_notice(
+            "the member votes as soon as it reaches a quorum. Never start the original directory again. Members that \
+             return with writes that this cluster has given up are quarantined",
+        );
+    }
+    print_line(match is_accepted {
+        _ if is_json(global) => json!({ "accepted": is_accepted }).to_string(),
+        true => "the copy is accepted".to_owned(),
+        false => "nothing to do: this data directory is not a copy".to_owned(),
+    })
+    .map(|()| Exit::Ok)
 }
 
 // ---- Sealing.
@@ -216,6 +233,8 @@ struct SurvivingDisks {
     directories_by_member: Vec<(NodeId, PathBuf)>,
     /// The directories of corrupted disks, except for retired ones.
     corrupted_directories: Vec<String>,
+    /// The directories that are copies, and whose originals were not sealed.
+    copied_directories: Vec<String>,
     /// The addresses of the members. Those recorded on the disks take precedence over those in the configuration file.
     members: BTreeMap<NodeId, Addresses>,
     /// The clusters that the cluster has replaced, newest first.
@@ -244,19 +263,22 @@ impl SurvivingDisks {
         order.sort_by_key(|(position, _)| lacks_identity[*position]);
         let mut all_disks_retired = true;
         let mut corrupted = Vec::new();
+        let mut copied = Vec::new();
         for (position, path) in order {
             let genesis = directories[position].genesis(&config.configuration);
             let mut directory = PooledSnapshots { disks: &mut directories, own: position };
             let disk = SurvivingDisk::read(&genesis, &config.options, Store::default(), &mut directory);
-            let disk = disk.map_err(|error| {
+            let mut disk = disk.map_err(|error| {
                 let mut error = CommandError::server(ServerError::Open { data: path.clone(), error });
                 if global.config.is_none() {
                     error.message += ". Specify the cluster's configuration file with --config";
                 }
                 error
             })?;
+            disk.is_copy = directories[position].is_copy();
             if !disk.identity.incarnation.is_retired() {
                 all_disks_retired = false;
+                copied.extend(disk.is_copy.then(|| path.display().to_string()));
                 corrupted.extend(disk.is_corrupted().then(|| path.display().to_string()));
                 ensure_members_listed(global, &disk.identity)?;
             }
@@ -286,6 +308,7 @@ impl SurvivingDisks {
             is_cluster_known: lacks_identity.contains(&false),
             directories_by_member,
             corrupted_directories: corrupted,
+            copied_directories: copied,
             members,
             ancestors: ancestors.into_iter().map(|(ancestor, _)| ancestor).collect(),
             missing,
@@ -325,6 +348,7 @@ impl SurvivingDisks {
         }
         let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
         let reason = match member_names(self.missing).as_str() {
+            "" if !self.copied_directories.is_empty() => "a copy may lack writes of its original".to_owned(),
             "" => "these disks are corrupted or retired".to_owned(),
             missing => format!("the original disks of {missing} were not given"),
         };
@@ -333,7 +357,9 @@ impl SurvivingDisks {
             .map(|time| format!(". Later writes may be lost, and writes after {} are certainly lost", format_utc(time)))
             .unwrap_or_default();
         let hint = |path| format!("\n{path} is corrupted or incomplete. If it is a copy, copy the original again");
-        let corruption: String = self.corrupted_directories.iter().map(hint).collect();
+        let copy_hint = |path| format!("\n{path} is a copy. If its original still exists, seal it, and copy it again");
+        let corruption: String =
+            self.corrupted_directories.iter().map(hint).chain(self.copied_directories.iter().map(copy_hint)).collect();
         format!(
             "acknowledged writes may be missing, because {reason}. If you can read the disk of another member, add \
              it to this command\nall writes up to log index {certain_index} are present{lost_writes}{corruption}"

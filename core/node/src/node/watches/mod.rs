@@ -478,6 +478,13 @@ impl Watches {
     fn look_up_changes<S: Service>(&mut self, service: &S) -> usize {
         while let Some(&(_, id)) = self.future_watches.first().filter(|(start, _)| *start <= service.revision()) {
             self.set_lookup(id, Lookup::Indexed { idle_finds: 0 });
+            let watch = self.watches.get_mut(&id).expect("only existing watches are indexed");
+            if end_of_skip(service, watch.next).is_some() {
+                // The watch is rejected when it is served.
+                watch.is_behind = true;
+                watch.is_check_due = true;
+                self.enqueue(id);
+            }
         }
         if service.oldest_in_memory() > self.seen_revision.next() {
             self.mark_all_behind(service.revision());
@@ -577,6 +584,9 @@ impl Watches {
             step.work += service.work() - work_before;
             return self.reject(id, Rejection::Compacted { oldest: service.oldest_revision() }, out);
         }
+        if let Some(oldest) = end_of_skip(service, watch.next).filter(|_| watch.is_behind) {
+            return self.reject(id, Rejection::Compacted { oldest }, out);
+        }
         let tenant = watch.tenant;
         let work = match watch.send(
             service,
@@ -656,6 +666,12 @@ impl Watches {
             self.enqueue(id);
         }
     }
+}
+
+/// The revision after the skipped ones, if a watch that continues at `next` may have seen one of those. The first
+/// skipped revision is a valid position, because it follows the last real one.
+fn end_of_skip(service: &impl Service, next: Revision) -> Option<Revision> {
+    service.skipped_revisions().filter(|skipped| skipped.start < next && next < skipped.end).map(|skipped| skipped.end)
 }
 
 impl Watch {

@@ -170,6 +170,9 @@ impl Replica {
         if view.node != from {
             return context.ignore(Ignored::Impostor);
         }
+        if !self.confirmation.may_vote_for(&self.member, from) {
+            return context.ignore(Ignored::Incomplete);
+        }
         if self.member.followed_leader == Some(from) {
             self.election.observe(context, ElectionEvent::LeaderResigned);
         }

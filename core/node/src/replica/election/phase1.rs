@@ -135,6 +135,9 @@ impl Replica {
         if view < self.member.promised() {
             return context.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
+        if !self.confirmation.may_vote_for(&self.member, from) {
+            return context.ignore(Ignored::Incomplete);
+        }
         if view > self.member.promised() && context.now < self.reads.promise_blocked_until(&self.member, from) {
             return context.ignore(Ignored::Leased);
         }

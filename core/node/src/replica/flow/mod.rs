@@ -315,6 +315,7 @@ impl Replica {
         }
         let view = leader.view;
         context.emit_event(NodeEvent::WindowOpened { view, commit_index });
+        self.advance_confirmation(context);
         self.on_heartbeat_timer(context);
     }
 

@@ -1,4 +1,5 @@
 //! Detects copies of a data directory: one that was rolled back, or a clone that runs beside its original (H12).
+//! This module relies on what the peers have seen. A copy that [recognizes itself](super::confirmation) does not.
 //!
 //! # Old copies
 //! Each start generates a random token, which is durable before the first `Hello`. Every member keeps evidence about

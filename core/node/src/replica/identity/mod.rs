@@ -19,6 +19,7 @@
 //! the `Hello`, takes effect later. A verdict names the disk and the incarnation that it is meant for, so a late one
 //! cannot affect a restarted process.
 
+pub(super) mod confirmation;
 pub(super) mod copies;
 mod divergence;
 mod forks;

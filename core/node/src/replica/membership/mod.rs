@@ -88,6 +88,7 @@ use super::{
     step_context::{Effect, StepContext},
 };
 use crate::{
+    copies::Trust,
     ids::{NodeId, View},
     interface::{Ignored, NodeEvent, StepDown},
     message::{InForce, PeerMessage, Quarantine},
@@ -115,10 +116,11 @@ impl Member {
             && !self.paxos.has_lost_state()
     }
 
-    /// Whether this replica may vote and request votes: its disk has a vote, and it is not between two epochs.
+    /// Whether this replica may vote and request votes: its disk has a vote and is no unconfirmed copy, and it is not
+    /// between two epochs.
     #[inline]
     pub(super) fn may_vote(&self) -> bool {
-        self.votes() && !self.epochs.is_entering && !self.is_epoch_over()
+        self.votes() && self.trust != Trust::Unconfirmed && !self.epochs.is_entering && !self.is_epoch_over()
     }
 
     pub(super) fn is_between_epochs(&self) -> bool {
@@ -163,14 +165,21 @@ impl Replica {
         self.member.epochs.is_removed = is_removed;
         self.member.epochs.leaves_at = None;
         let initial_view = View::first_of(next.epoch);
+        self.confirm_copy_again();
+        let is_intact = self.member.trust == Trust::Intact;
         // The last leader of the old epoch campaigns at once. If another member has already campaigned in the new
         // epoch, this member was not that last leader, even if it still believes that it leads.
-        let campaigns =
-            self.member.paxos.is_leader() && self.member.votes() && self.member.epochs.latest_view <= initial_view;
+        let campaigns = self.member.paxos.is_leader()
+            && self.member.votes()
+            && is_intact
+            && self.member.epochs.latest_view <= initial_view;
         let view = if campaigns { View { round: initial_view.round + 1, node: self.member.id } } else { initial_view };
         let ended_role = self.member.paxos.enter(context, view, is_removed);
         self.member.epochs.is_entering = true;
-        self.reads.enter_epoch();
+        // The original of a copy may have granted a lease in the new epoch.
+        if is_intact {
+            self.reads.enter_epoch();
+        }
         self.election.enter_epoch(&self.member.options);
         self.withheld_effects.push(context.journal, AfterSync::new(Effect::EpochEntered));
         if let Role::Leader(leader) = &ended_role
@@ -324,7 +333,7 @@ mod tests {
         let options = config.options;
         let epochs = Epochs::new(false);
         let paces = Default::default();
-        Member { id, incarnation, options, paxos, followed_leader: None, links, epochs, paces }
+        Member { id, incarnation, options, paxos, followed_leader: None, links, epochs, paces, trust: Trust::Intact }
     }
 
     #[test]

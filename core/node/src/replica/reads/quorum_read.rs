@@ -36,6 +36,7 @@ use super::{
     request::{Read, is_read_queue_full, reject_read},
 };
 use crate::{
+    copies::Trust,
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent},
     message::{PeerMessage, ReadMode, Rejection},
@@ -190,9 +191,9 @@ pub(crate) fn high_water_requested(
     );
 }
 
-/// The index above which this member has accepted nothing; `None` if its log is incomplete.
+/// The index above which this member has accepted nothing; `None` if its log is incomplete, or a copy.
 fn own_high_water(member: &Member) -> Option<Index> {
-    let high = member.paxos.report_high_water()?;
+    let high = member.paxos.report_high_water().filter(|_| member.trust == Trust::Intact)?;
     assert!(high >= member.log().last(), "no_record, not_compacted: the high-water mark covers the log");
     assert!(!member.paxos.is_incomplete(), "nothing_lost: an incomplete log has no high-water mark");
     Some(high)

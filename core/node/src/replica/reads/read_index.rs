@@ -47,6 +47,7 @@ use super::{
     request::{Read, is_read_queue_full, reject_read},
 };
 use crate::{
+    copies::Trust,
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent},
     message::{PeerMessage, Prefix, Rejection},
@@ -252,7 +253,7 @@ impl Reads {
 /// Builds a `ReadIndexAsk`. A learner reports no promise, because it may have the member id of a voter, and the leader
 /// would count the promise as that voter's.
 fn read_index_request(member: &Member, number: u64) -> PeerMessage {
-    let promised = if member.votes() { member.promised() } else { View::ZERO };
+    let promised = if member.votes() && member.trust != Trust::Unconfirmed { member.promised() } else { View::ZERO };
     PeerMessage::ReadIndexAsk { nonce: (member.sender_incarnation(), number), promised, prefix: member.log().prefix() }
 }
 

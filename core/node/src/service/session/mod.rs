@@ -300,6 +300,9 @@ impl<S: Service> Machine<S> {
             self.service.start_restored(first);
             self.service.set_wall_clock_time(UnixTime::from_nanos(start.unix_ns), None);
         }
+        if let Some(first) = batch.as_skip() {
+            self.skip_to(first);
+        }
         if let Some(capacities) = batch.as_capacities() {
             Output::emit_event(out, NodeEvent::CapacitiesBatch { batch: batch.clone() });
             self.set_capacities(capacities);
@@ -365,6 +368,22 @@ impl<S: Service> Machine<S> {
             results.push(result);
         }
         replies.distribute_to_results(&mut results[first_result..]);
+    }
+
+    /// The highest revision or session id that the state can have issued.
+    pub(crate) fn highest_number(&self) -> u64 {
+        self.revision().0.max(self.origin.session_index(self.applied).0)
+    }
+
+    /// Executes a [skip entry](Batch::skip). Sessions stay open.
+    #[cold]
+    fn skip_to(&mut self, first: u64) {
+        // A leader logs the start entry first, so this check only guards against a corrupted log.
+        if !self.origin.is_waiting() {
+            let first = first.max(self.highest_number() + 1);
+            self.origin = Origin::Started { index: self.applied, first };
+            self.service.skip_revisions(Revision(first));
+        }
     }
 
     #[inline]

@@ -314,6 +314,11 @@ impl Availability {
             NodeEvent::SnapshotBegun { .. } => *is_taking_snapshot = true,
             NodeEvent::SnapshotTaken { .. } | NodeEvent::Receiving { .. } => *is_taking_snapshot = false,
             NodeEvent::HandingOver { .. } => (0..self.member_count as u8).for_each(|id| self.disturb(NodeId(id), now)),
+            // The leader has to renew its view, which takes an election.
+            NodeEvent::CopyConfirmed { .. } => {
+                self.may_fill_window = true;
+                (0..self.member_count as u8).for_each(|id| self.disturb(NodeId(id), now));
+            }
             NodeEvent::Opened { loss, .. } => self.may_fill_window |= loss,
             NodeEvent::Admin { request, .. } => {
                 self.may_fill_window |= matches!(**request, Admin::ChangeMembers { .. })
@@ -646,6 +651,7 @@ impl Availability {
             let is_complete =
                 |status: &Status| !status.log_incomplete && status.unreadable_entries == 0 && !has_lost_state(status);
             let is_healthy = status.as_ref().is_some_and(|status| is_bootstrapped(status) && is_complete(status))
+                && !member.node.is_some_and(Node::is_unresolved_copy)
                 && !member.is_impaired
                 && event.scenario.disk.latency.0 + member.disk_delay <= self.tolerance.sync
                 && !event.cluster.is_clock_frozen(member.id)

@@ -27,6 +27,11 @@ impl Losses {
     pub(super) fn is_incomplete(&self, node: NodeId) -> bool {
         self.incomplete.contains_key(&node)
     }
+
+    /// Records that `node` may lack acceptances up to `last`.
+    pub(super) fn mark_incomplete(&mut self, node: NodeId, last: Index) {
+        self.incomplete.insert(node, last);
+    }
 }
 
 impl Ghost {

@@ -19,6 +19,10 @@ pub struct MemberModel {
     /// The highest promise that was ever durable. A lying disk may have lost it, but the candidate that received the
     /// promise still relies on it.
     pub highest_promise_ever: View,
+    /// The highest promise and the highest accepted index that a recognized copy lacks. The member is still bound by
+    /// them.
+    pub forgotten_promise: View,
+    pub forgotten_acceptance: Index,
     /// The highest durable promise for a view that the member itself owns.
     pub own_view_promised: View,
     /// The highest durable incarnation.
@@ -172,6 +176,8 @@ impl MemberModel {
             node,
             promised: View::ZERO,
             highest_promise_ever: View::ZERO,
+            forgotten_promise: View::ZERO,
+            forgotten_acceptance: Index::ZERO,
             own_view_promised: View::ZERO,
             incarnation: Incarnation::default(),
             is_bootstrapped: false,
@@ -313,7 +319,8 @@ impl MemberModel {
                 ),
             ));
         }
-        if incarnation <= self.incarnation {
+        // A retired disk keeps the number that marks it, and sends nothing.
+        if incarnation <= self.incarnation && !incarnation.is_retired() {
             let durable = self.incarnation;
             return Err((
                 Oracle::Promise,

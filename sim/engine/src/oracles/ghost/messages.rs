@@ -138,6 +138,8 @@ impl Ghost {
             | PeerMessage::Pong { .. }
             | PeerMessage::StateDigest(_)
             | PeerMessage::DigestDiffers(_)
+            | PeerMessage::CopyQuery(_)
+            | PeerMessage::CopyReply(_)
             | PeerMessage::Launched(_) => Ok(()),
         }
     }

@@ -14,6 +14,7 @@
 //! the corrupted entry as unknown, and the ghost checks that it does.
 
 mod conduct;
+mod copies;
 mod credit;
 mod durable_log;
 mod epochs;
@@ -187,10 +188,11 @@ impl Ghost {
         }
     }
 
-    /// Records that a member has executed the entry at `index` that starts a restored cluster. From that entry on,
-    /// session ids are offset from log indexes: a session registered at `index` has `first_session_index` in its id.
+    /// Records that a member has executed the entry at `index` that starts a restored cluster, or a skip entry. From
+    /// that entry on, session ids are offset from log indexes: a session registered at `index` has
+    /// `first_session_index` in its id.
     pub fn record_restored_start(&mut self, index: Index, first_session_index: u64) {
-        self.timestamps.restored_start.get_or_insert((index, first_session_index));
+        self.timestamps.session_offsets.insert(first_session_index, index);
     }
 
     /// Records a forward jump of a node's clock, which may advance log time.

@@ -56,7 +56,10 @@ impl Ghost {
                 let voters = self.machines.iter().filter(|node| self.is_voter(*node, view.epoch()) == Ok(true));
                 let members = &self.members;
                 let voters = voters.collect::<NodeSet>();
-                let may_accept = |node: &NodeId, lower_view| members[usize::from(node.0)].promised <= lower_view;
+                let may_accept = |node: &NodeId, lower_view| {
+                    let member = &members[usize::from(node.0)];
+                    member.promised.max(member.forgotten_promise) <= lower_view
+                };
                 self.log.propose(now, view, index, digest, |lower_view| {
                     voters.iter().filter(|node| may_accept(node, lower_view)).collect()
                 })
@@ -78,6 +81,7 @@ impl Ghost {
                 self.check_state_hash(node, "installs", index, state_hash)?;
                 self.member(node).restore(index)
             }
+            NodeEvent::CopyConfirmed { view, resumes } => self.check_copy_confirmed(node, view, resumes),
             NodeEvent::LogRepaired => self.check_log_repaired(node),
             NodeEvent::SnapshotBegun { index } => {
                 self.member(node).begun_snapshot = (index, false);

@@ -25,9 +25,9 @@ pub(super) struct Timestamps {
     last_activity: BTreeMap<SessionId, Index>,
     /// The sessions that each member has expired while executing its current batch.
     expired: Vec<(NodeId, SessionId)>,
-    /// For a cluster restored from a backup: the log index of the entry that started the cluster, and the
-    /// `SessionId::index` of a session registered at that log index. The two numbers may differ.
-    pub(super) restored_start: Option<(Index, u64)>,
+    /// The log index of each start entry and skip entry, by the `SessionId::index` of a session registered there. The
+    /// two numbers may differ.
+    pub(super) session_offsets: BTreeMap<u64, Index>,
 }
 
 /// Tracks how much log time the leader of one view may issue. Log time may advance only by the leader's *working time*,
@@ -73,7 +73,8 @@ impl TimeSample {
 impl Timestamps {
     /// The log index at which a session was registered.
     pub(super) fn registration_index(&self, session: SessionId) -> Index {
-        self.restored_start.map_or(session.index, |(index, first)| index.plus(session.index.0.wrapping_sub(first)))
+        let offset = self.session_offsets.range(..=session.index.0).next_back();
+        offset.map_or(session.index, |(first, index)| index.plus(session.index.0 - first))
     }
 
     /// Records the first execution, on any member, of a request of `session`.

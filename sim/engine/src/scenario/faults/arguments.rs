@@ -45,6 +45,20 @@ impl Argument for CrashKind {
     }
 }
 
+/// `[files]`: whether a copy consists of the files of a data directory, as opposed to the whole disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CopiedFiles(pub bool);
+
+impl Argument for CopiedFiles {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
+        Ok(Self(rest.take("files")))
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0 { " files" } else { "" })
+    }
+}
+
 /// An element of a group in a partition. The roles are resolved to members in the order of the variants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum GroupElement {

@@ -10,8 +10,8 @@ mod command_line;
 mod rules;
 
 pub use arguments::{
-    BitRotPart, Blocked, ClockShift, Component, Corruption, CrashKind, GroupElement, PartitionGroups, Ppm, Rate, Round,
-    Writes,
+    BitRotPart, Blocked, ClockShift, Component, CopiedFiles, Corruption, CrashKind, GroupElement, PartitionGroups, Ppm,
+    Rate, Round, Writes,
 };
 pub use changes::{Retry, Settings};
 pub use command_line::{CommandLine, Mode};
@@ -196,12 +196,19 @@ faults! {
     /// cases. In the first case, the restore is undetectable, and the quorums would still intersect as required without
     /// this member. In the second case, every other running member knows of a later start of the member. The member
     /// then has to stop itself, so it cannot be a stable member.
-    "restore" RestoreDisk { node: Target }
+    /// With `files`, the files are copied back instead of the whole disk. A member of a cluster at the newest feature
+    /// level then recognizes the copy, so this is also allowed wherever `move` is.
+    "restore" RestoreDisk { node: Target, files: CopiedFiles }
         example "unsafe\nat 1s copy n0\nrestore n0"
     /// Starts a second process from a copy of a running member's disk. The clone exits when the original does, or
-    /// earlier.
-    "clone" CloneMember { node: Target }
+    /// earlier. With `files`, which needs the line `lifecycle`, the clone recognizes that it is a copy.
+    "clone" CloneMember { node: Target, files: CopiedFiles }
         example "at 1s clone n0"
+    /// Kills a member, moves its data directory to another file system, and starts it again. The directory lacks
+    /// nothing, but the member treats it as a copy. Allowed if the cluster is at the newest feature level, and can
+    /// repair one more corrupted disk.
+    "move" MoveDisk { node: Target }
+        example "cluster capacities=on upgraded_capacities=on\nat 1s move n0"
     /// Makes the member's clock run fast or slow, by this many parts per million.
     "skew" Skew { node: Target, ppm: Ppm }
         example "skew leader -400"

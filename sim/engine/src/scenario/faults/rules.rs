@@ -21,8 +21,11 @@ pub(super) fn check_mode(action: &Action, scenario: &Scenario) -> Result<(), Str
         "start" | "add" | "add-learner" | "takeover" | "backup" | "unpack" | "lose-network" => {
             check::require(scenario.is_fleet, || "this needs the line \"lifecycle\"".into())
         }
+        "clone" if matches!(action, Action::CloneMember(clone) if clone.files.0) => {
+            check::require(scenario.is_fleet, || "\"files\" needs the line \"lifecycle\"".into())
+        }
         "wait" | "expect leader" | "crash" | "crash all" | "restart" | "resume" | "partition" | "isolate" | "cut"
-        | "heal" | "wipe" | "copy" | "restore" | "clone" | "pause" => Ok(()),
+        | "heal" | "wipe" | "copy" | "restore" | "clone" | "move" | "pause" => Ok(()),
         _ => check::require(!scenario.is_fleet, || "this does not work with the line \"lifecycle\"".into()),
     }
 }

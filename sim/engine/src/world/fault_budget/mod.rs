@@ -72,6 +72,9 @@
 //!    members has left, because then a phase 2 quorum of a later configuration holds everything that the old
 //!    configuration decided.
 //!
+//! 8. *A copy that its member recognizes counts as a corrupted disk*, until the member has resolved it. So by rule 2
+//!    the intact members can repair it, and no write is lost. An old copy must also be from the latest incarnation.
+//!
 //! Bytes overwritten by a misdirected write count as corrupted. Corruption of the kind *unreadable* affects whole
 //! sectors, with every record in them. It could hit a record that rule 1 protects, so it is never applied to a file in
 //! which the slot of a record is missing.
@@ -133,6 +136,8 @@ pub struct FaultBudget {
     disks: Vec<DiskState>,
     /// Nodes whose disk has lost, or may lose, data without anybody being able to detect it.
     lying_disks: NodeSet,
+    /// Nodes that run on a recognized copy, and have not resolved it.
+    unresolved_copies: NodeSet,
     /// Whether the positions of records are tracked. They are needed only if the scenario's plan contains bit rot.
     tracks_records: bool,
     /// Whether a batch is acknowledged only after its id slot is durable.
@@ -362,7 +367,8 @@ impl FaultBudget {
     }
 
     fn mark_clean(&mut self, id: NodeId) {
-        if self.corrupted.contains(id) && !self.lying_disks.contains(id) && !self.disks[usize::from(id.0)].is_rejected {
+        let may_lack_votes = self.lying_disks.union(self.unresolved_copies).contains(id);
+        if self.corrupted.contains(id) && !may_lack_votes && !self.disks[usize::from(id.0)].is_rejected {
             self.corrupted.remove(id);
             self.repaired.insert(id);
         }
@@ -427,6 +433,7 @@ impl FaultBudget {
         self.stable_members =
             self.stable_members.with(id).intersection(self.stable_machines).difference(self.suspended);
         self.disks[usize::from(id.0)] = DiskState::default();
+        self.unresolved_copies.remove(id);
         self.mark_corrupted(id);
     }
 
@@ -479,15 +486,29 @@ impl FaultBudget {
     }
 
     /// Records that the copy has replaced the disk's contents. If `undetected` is false, the other members will
-    /// reject the copy.
-    pub fn record_restore(&mut self, id: NodeId, undetected: bool) {
+    /// reject the copy. A copy that `is_recognized` by its own member does not count as a lie.
+    pub fn record_restore(&mut self, id: NodeId, undetected: bool, is_recognized: bool) {
         let disk = &mut self.disks[usize::from(id.0)];
         *disk = *disk.copy.take().expect("there is a copy to restore");
         disk.is_rejected = !undetected;
         self.corrupted.insert(id);
-        if undetected {
+        if undetected && !is_recognized {
             self.lying_disks.insert(id);
         }
+    }
+
+    /// Whether rule 8 allows this member to start from a copy that it recognizes.
+    pub fn may_run_on_copy(&self, id: NodeId) -> bool {
+        !self.disks[usize::from(id.0)].is_wiped && self.has_clean_quorum_without(id)
+    }
+
+    pub fn record_recognized_copy(&mut self, id: NodeId) {
+        self.unresolved_copies.insert(id);
+        self.mark_corrupted(id);
+    }
+
+    pub fn record_resolved_copy(&mut self, id: NodeId) {
+        self.unresolved_copies.remove(id);
     }
 
     /// Whether a node is allowed to refuse to start. That is the case if its disk is empty, if its disk is a rejected

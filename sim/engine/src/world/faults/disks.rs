@@ -5,7 +5,8 @@ use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
     scenario::faults::{
-        BitRot, Component, CopyDisk, FailDisk, FakeSyncs, FillDisk, MakeReadable, RestoreDisk, SlowDown, WipeDisk,
+        BitRot, Component, CopyDisk, FailDisk, FakeSyncs, FillDisk, MakeReadable, MoveDisk, RestoreDisk, SlowDown,
+        WipeDisk,
     },
     world::{
         World,
@@ -150,6 +151,12 @@ impl Fault for CopyDisk {
 
 impl Fault for RestoreDisk {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.restore_disk(occurrence.node())
+        world.restore_disk(occurrence.node(), self.files.0)
+    }
+}
+
+impl Fault for MoveDisk {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        world.move_disk(occurrence.node())
     }
 }

@@ -90,6 +90,7 @@ impl World {
         process.disk.wipe();
         process.incarnation_at_copy = None;
         process.disk_version = DiskVersion::Current;
+        process.is_copy = false;
         process.is_spare = false;
         let random_u64 =
             |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half, u64::from(process.incarnation)]);

@@ -113,6 +113,7 @@ fn fault_of(action: &Action) -> Option<&dyn Fault> {
         Action::CopyDisk(fault) => fault,
         Action::RestoreDisk(fault) => fault,
         Action::CloneMember(fault) => fault,
+        Action::MoveDisk(fault) => fault,
         Action::Skew(fault) => fault,
         Action::PauseClient(fault) => fault,
         Action::Disconnect(fault) => fault,

@@ -96,6 +96,10 @@ impl World {
                 _ => false,
             },
             LastResort::TakeOver { survivor } => self.cluster_at(poll.machines[*survivor].id) == Some(cluster),
+            // A copy that hears from all voters fetches their writes before it resumes.
+            LastResort::AcceptCopy { has_missing_voters } => {
+                *has_missing_voters && subject.is_some_and(|machine| self.cluster_at(machine.id) == Some(cluster))
+            }
             LastResort::StartOver | LastResort::RestoreBackup => {
                 poll.machines.iter().any(|machine| self.cluster_of_directory(machine.id) == Some(cluster))
             }
@@ -146,7 +150,10 @@ impl World {
                 && (*machine_id == leader || self.are_connected(leader, *machine_id))
         };
         let members = self.machine_ids().filter(is_with_leader).filter_map(|machine_id| self.active_node(machine_id));
-        let voters = members.filter(|member| member.votes()).map(|member| member.id()).collect();
+        let voters = members
+            .filter(|member| member.votes() && member.report().copy.is_none())
+            .map(|member| member.id())
+            .collect();
         node.configuration().quorums().has_phase2_quorum(voters)
     }
 }

@@ -382,7 +382,8 @@ impl World {
 
     /// The processes of the members that can all reach each other and this one, if they form both quorums.
     fn healthy_quorum_around(&self, machine_id: NodeId, cluster: ClusterId) -> Option<Vec<(NodeId, u32)>> {
-        let node = self.active_node(machine_id).filter(|_| !self.has_copy(Some(cluster)))?;
+        let is_exempt = self.may_have_lost_writes(Some(cluster)) || self.has_clone(Some(cluster));
+        let node = self.active_node(machine_id).filter(|_| !is_exempt)?;
         let mut machines: Vec<NodeId> = Vec::new();
         let mut members = NodeSet::EMPTY;
         for other in [machine_id].into_iter().chain(self.machine_ids().filter(|other| *other != machine_id)) {
@@ -391,6 +392,7 @@ impl World {
             if status.cluster == Some(cluster)
                 && status.view > View::ZERO
                 && other_node.votes()
+                && !other_node.is_unresolved_copy()
                 && other_node.epoch() == node.epoch()
                 && self.is_at_own_address(other)
                 && machines.iter().all(|known| self.are_connected(*known, other))
@@ -433,6 +435,17 @@ impl World {
         (is_voter && is_reachable).then_some(identity.node)
     }
 
+    /// Lets the contacts of a cluster begin now. A quorum that has waited for a copy could not serve, so it has had no
+    /// reason to yield to another cluster yet.
+    pub(super) fn restart_contacts(&mut self, cluster: ClusterId) {
+        let now = self.now();
+        for machine_id in self.machine_ids() {
+            if self.cluster_at(machine_id) == Some(cluster) {
+                self.driver(machine_id).contacts.reachable_since.values_mut().for_each(|since| *since = now);
+            }
+        }
+    }
+
     // ---- Checks of takeovers, writes and watches.
 
     pub(super) fn check_loss_was_accepted(
@@ -447,7 +460,8 @@ impl World {
         let loses_write = writes.any(|write| !keys.contains(write.key.as_bytes()));
         let quorum_runs_since = self.driver(machine_id).contacts.quorum_runs_since;
         let has_quorum = quorum_runs_since.is_some_and(|since| now.since(since) >= QUERY_TIME);
-        self.require(Oracle::Lifecycle, !loses_write || !has_quorum || self.has_copy(Some(cluster)), || {
+        let is_exempt = self.may_have_lost_writes(Some(cluster));
+        self.require(Oracle::Lifecycle, !loses_write || !has_quorum || is_exempt, || {
             format!("the takeover of {machine_id} loses an acknowledged write, although a quorum is running")
         });
     }

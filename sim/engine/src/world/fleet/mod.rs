@@ -19,6 +19,7 @@
 //! | `links` | performs the steps of a process's [`Links`](iosdb_core::links::Links) and [`Gate`] |
 //! | `node` | what the driver of a node does in addition |
 //! | `seats` | the ghost of each cluster |
+//! | `copies` | copies of machines and directories, and which losses they excuse |
 //! | `probes` | requests to every node, whatever its cluster |
 //! | `operator` | restores service after the plan, by following the remedies of the real diagnosis |
 //! | `polls` | collects the reports for a diagnosis, as seen from one position |
@@ -29,6 +30,7 @@
 //! | `rules` | the oracles for reads, quarantines and links |
 
 mod advice;
+mod copies;
 mod guarantees;
 mod links;
 mod node;
@@ -46,7 +48,6 @@ pub use probes::{PROBE_PREFIX, is_probe};
 
 use super::{
     World,
-    disk::SimDisk,
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::{FaultText, MessageId},
 };
@@ -66,7 +67,6 @@ use iosdb_core::{
     lifecycle::{BackupOrigin, Gate, Metadata},
     links::LinkInput,
     message::Body,
-    recover::identity_in,
     service,
 };
 use std::collections::BTreeSet;
@@ -107,7 +107,7 @@ struct Backup {
 /// The state of a machine, apart from its [`Process`](super::process::Process), which holds the node and the journal.
 struct Machine {
     image: MachineImage,
-    copy: Option<(MachineImage, SimDisk)>,
+    copy: Option<copies::MachineCopy>,
     /// `None` while no process runs.
     driver: Option<Driver>,
     /// Whether the machine has lost the first of its two networks.
@@ -133,6 +133,8 @@ struct DataDirectory {
     history: rules::DirectoryHistory,
     contacts: guarantees::DirectoryContacts,
     origin: seats::DirectoryOrigin,
+    /// Whether the operator has run `ios recover accept` on this copy.
+    is_copy_accepted: bool,
 }
 
 /// The state of the driver in a running process.
@@ -246,7 +248,6 @@ impl World {
     /// handling in a fleet.
     pub(super) fn act_on_fleet(&mut self, action: &Action, target: Option<NodeId>) -> Option<bool> {
         let machine_id = target?;
-        let position = usize::from(machine_id.0);
         match action {
             Action::Resume(_) => return Some(self.lift_quarantine(machine_id)),
             Action::AddMember(_) | Action::AddLearner(_) => {
@@ -267,17 +268,17 @@ impl World {
                 self.wipe_directory(machine_id);
                 self.directory(machine_id).backup = self.fleet.backup.clone();
             }
-            Action::CopyDisk(_) => self.fleet.machines[position].copy = Some(self.take_image(machine_id)),
-            Action::RestoreDisk(_) => {
-                return Some(
-                    self.machine(machine_id).copy.clone().map(|copy| self.restore_image(machine_id, copy)).is_some(),
-                );
+            Action::CopyDisk(_) => self.save_copy(machine_id),
+            Action::RestoreDisk(restore) => {
+                let Some(copy) = self.machine(machine_id).copy.clone() else { return Some(false) };
+                self.restore_machine(machine_id, copy, restore.files.0);
             }
-            Action::CloneMember(_) => {
+            Action::CloneMember(clone) => {
                 let last = NodeId(self.scenario.cluster.nodes - 1);
-                self.restore_image(last, self.take_image(machine_id));
+                self.restore_machine(last, self.copy_machine(machine_id), clone.files.0);
                 self.start_process(last);
             }
+            Action::MoveDisk(_) => return Some(self.move_directory(machine_id)),
             _ => return None,
         }
         Some(true)
@@ -293,31 +294,12 @@ impl World {
         Some(Backup { state, origin: BackupOrigin { clusters, peers }, lineage })
     }
 
-    fn take_image(&self, machine_id: NodeId) -> (MachineImage, SimDisk) {
-        let mut disk = self.processes[usize::from(machine_id.0)].disk.clone();
-        disk.crash_process(|_, steps| steps);
-        (self.machine(machine_id).image.clone(), disk)
-    }
-
-    fn restore_image(&mut self, machine_id: NodeId, (image, mut disk): (MachineImage, SimDisk)) {
-        self.crash_member(machine_id, true, Some(STEP_TIME));
-        self.fleet.ground_truth.copied_disks.extend(identity_in(&mut disk).map(|identity| identity.directory_id));
-        let original = image.address;
-        self.fleet.machines[usize::from(machine_id.0)].image = image;
-        self.directory(machine_id).origin.provenance = seats::Provenance::Copied;
-        let process = &mut self.processes[usize::from(machine_id.0)];
-        process.disk = disk;
-        process.seat = None;
-        self.trace_machine(machine_id, "copy", || {
-            format!("gets a copy of the directory and the command line of {original}")
-        });
-    }
-
     fn wipe_directory(&mut self, machine_id: NodeId) {
         self.crash_member(machine_id, false, Some(STEP_TIME));
         let process = &mut self.processes[usize::from(machine_id.0)];
         process.disk.wipe();
         process.seat = None;
+        process.is_copy = false;
         *self.directory(machine_id) = DataDirectory::default();
         self.outcome.counters.count(Counter::DisksWiped);
         self.trace_machine(machine_id, "wiped", || "loses its data directory".into());

@@ -32,6 +32,11 @@ impl World {
 
     /// Called after a step of a node, before its outputs are performed.
     pub(in crate::world) fn check_fleet_step(&mut self, machine_id: NodeId, outputs: &[Output]) {
+        for output in outputs {
+            if let Output::Event(NodeEvent::CopyConfirmed { resumes, .. }) = output {
+                self.observe_confirmed_copy(machine_id, *resumes);
+            }
+        }
         if self.driver(machine_id).is_quarantined && self.active_node(machine_id).is_none() {
             self.check_silence(machine_id, outputs);
         }
@@ -71,6 +76,8 @@ impl World {
         match node_event {
             NodeEvent::Quarantined(reason) => self.check_quarantine(machine_id, reason),
             NodeEvent::Bootstrapped { .. } => self.record_disk(machine_id),
+            NodeEvent::CopyResolved => self.directory(machine_id).is_copy_accepted = false,
+            NodeEvent::LogIncomparable { .. } => self.record_files_set_aside(machine_id),
             _ => {}
         }
     }

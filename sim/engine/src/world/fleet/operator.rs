@@ -311,6 +311,7 @@ impl World {
                 (LastResort::Resume, Some(machine_id)) => self.resume_cluster(operator, poll, &problems, machine_id),
                 (LastResort::ContinueRecovery, Some(machine_id)) => self.take_over(operator, poll, machine_id),
                 (LastResort::TakeOver { survivor }, _) => self.take_over(operator, poll, poll.machines[*survivor].id),
+                (LastResort::AcceptCopy { .. }, Some(machine_id)) => self.accept_copy(machine_id),
                 // Combining disks is not simulated here. A takeover on the best of them forms the same kind of cluster.
                 (
                     LastResort::ChooseFork

@@ -1,9 +1,9 @@
 //! The oracles of a fleet that concern single members. They compare the behavior of members with what the simulator
 //! knows about each data directory. [`super::guarantees`] has the oracles that concern whole clusters.
 //!
-//! - A linearizable read sees all writes that its cluster has acknowledged or started with. If a disk of the cluster
-//!   was copied, the read sees at least the writes that its leader has acknowledged. No member drops a write that it
-//!   has executed, not even in a takeover.
+//! - A linearizable read sees all writes that its cluster has acknowledged or started with. If a
+//!   [copy](super::copies) excuses a loss, the read sees at least the writes that its leader has acknowledged. No
+//!   member drops a write that it has executed, not even in a takeover, unless it has set its files aside.
 //! - A takeover that loses a write of its cluster, or that completes a resume, has warned about the loss. A takeover
 //!   does not happen while a leader of the family, or another takeover of the same cluster, is reachable.
 //! - Each quarantine has a cause, and lasts until it is lifted. A node in quarantine sends nothing and serves no data.
@@ -11,7 +11,7 @@
 //!   bootstrapped on an empty disk stops once it is reached by the older cluster in which that machine had a vote.
 //! - An incoming connection never replaces the working link to a voter.
 
-use super::{PROBE_PREFIX, is_probe, machine_at, startup::Stage};
+use super::{PROBE_PREFIX, copies::Copies, is_probe, machine_at, startup::Stage};
 use crate::{coverage::CoveragePoint, oracle::Oracle, system_under_test::AnyService, world::World};
 use iosdb_core::{
     ClusterId, DataDirectoryId, Fault, NodeId, Output, Revision, Time, View,
@@ -19,7 +19,10 @@ use iosdb_core::{
     recover::identity_in,
     service::Machine,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 
 /// The number of ticks that a member without a link needs to dial a peer and get the response.
 const DIAL_TICKS: u32 = 8;
@@ -29,9 +32,8 @@ type Keys = BTreeSet<Vec<u8>>;
 /// What the simulator knows about the whole fleet. A ghost knows only one cluster.
 #[derive(Default)]
 pub(super) struct GroundTruth {
-    /// The disks that were rolled back or cloned.
-    pub copied_disks: BTreeSet<DataDirectoryId>,
-    disks: BTreeSet<(ClusterId, DataDirectoryId)>,
+    pub copies: Copies,
+    pub disks: BTreeSet<(ClusterId, DataDirectoryId)>,
     pub writes: Vec<AcknowledgedWrite>,
     highest_revision: Revision,
 }
@@ -68,6 +70,10 @@ pub(super) struct ProcessObservations {
     reasons_to_stop: BTreeMap<(NodeId, u32, &'static str), u32>,
     /// The time of the latest write that a read has returned.
     pub served_at: Time,
+    /// If the process has resumed from a copy: the highest revision that its cluster had acknowledged by then.
+    pub revision_floor: Option<Revision>,
+    /// Whether the process has set its files aside, which excuses one drop of writes.
+    has_set_files_aside: bool,
 }
 
 impl DirectoryHistory {
@@ -108,12 +114,6 @@ impl World {
         self.machine(machine_id).image.directory.metadata.as_ref()?.ancestry.token.as_ref()
     }
 
-    /// Whether a disk of this cluster was rolled back or cloned, and so may have forgotten votes.
-    pub(super) fn has_copy(&self, cluster: Option<ClusterId>) -> bool {
-        let GroundTruth { disks, copied_disks, .. } = &self.fleet.ground_truth;
-        disks.iter().any(|(disk_cluster, disk)| Some(*disk_cluster) == cluster && copied_disks.contains(disk))
-    }
-
     pub(super) fn record_disk(&mut self, machine_id: NodeId) {
         self.record_cluster(machine_id);
         self.fleet
@@ -134,6 +134,7 @@ impl World {
     pub(super) fn check_write(&mut self, machine_id: NodeId, key: String, revision: Revision) {
         let is_new = revision > self.directory_history(machine_id).inherited.1;
         self.require(Oracle::Restore, is_new, || format!("the restored cluster of {machine_id} repeats a revision"));
+        self.check_revision_after_resuming(machine_id, revision);
         let write = AcknowledgedWrite {
             key,
             cluster: self.cluster_at(machine_id),
@@ -154,11 +155,11 @@ impl World {
             .and_then(|id| self.linked_socket(machine_id, id))
             .map_or(machine_id, |link| self.socket_machines(link).1);
         let store = node.service().store().expect("a fleet runs the store");
-        let has_copy = self.has_copy(cluster);
+        let may_lack_writes = self.may_have_lost_writes(cluster);
         let must_be_visible = |write: &&AcknowledgedWrite| {
             write.cluster == cluster
                 && write.acknowledged_at < began
-                && (!has_copy || write.process == (leader, self.incarnation_of(leader)))
+                && (!may_lack_writes || write.process == (leader, self.incarnation_of(leader)))
         };
         let mut writes = self.fleet.ground_truth.writes.iter().filter(must_be_visible);
         let keys = writes.clone().map(|write| write.key.as_bytes());
@@ -196,8 +197,9 @@ impl World {
         let keys = keys_of(state.service());
         let ancestor = (cluster, self.directory_id_at(machine_id));
         let mut writes = self.fleet.ground_truth.writes.iter().filter(|write| write.cluster == Some(cluster));
-        let is_loss_accounted_for =
-            warns || self.has_copy(Some(cluster)) || writes.all(|write| keys.contains(write.key.as_bytes()));
+        let is_loss_accounted_for = warns
+            || self.may_have_lost_writes(Some(cluster))
+            || writes.all(|write| keys.contains(write.key.as_bytes()));
         self.require(Oracle::Lifecycle, is_loss_accounted_for, || {
             format!("the takeover of {machine_id} loses a write without a warning")
         });
@@ -220,9 +222,9 @@ impl World {
         let cluster = self.cluster_at(machine_id);
         let (oracle, has_cause) = match reason {
             Quarantine::OldCopy => {
-                (Oracle::Copies, self.fleet.ground_truth.copied_disks.contains(&self.directory_id_at(machine_id)))
+                (Oracle::Copies, self.fleet.ground_truth.copies.old.contains(&self.directory_id_at(machine_id)))
             }
-            Quarantine::Forked => (Oracle::Copies, self.has_copy(cluster)),
+            Quarantine::Forked => (Oracle::Copies, self.may_have_lost_writes(cluster)),
             Quarantine::ClusterConflict(other) => {
                 let has_token =
                     other.ancestry.token.as_ref().is_none_or(|token| Some(token) == self.token_at(machine_id));
@@ -252,9 +254,7 @@ impl World {
         self.outcome.coverage.record_variant(fault);
         let has_cause = match fault {
             Fault::Removed { .. } => true,
-            Fault::Superseded { .. } => {
-                self.fleet.ground_truth.copied_disks.contains(&self.directory_id_at(machine_id))
-            }
+            Fault::Superseded { .. } => self.fleet.ground_truth.copies.old.contains(&self.directory_id_at(machine_id)),
             _ => false,
         };
         self.require(Oracle::Health, has_cause, || format!("{machine_id} stops itself without a cause: {fault}"));
@@ -294,6 +294,12 @@ impl World {
         });
     }
 
+    /// Records that the member keeps the files with its writes, although a snapshot replaces them.
+    pub(super) fn record_files_set_aside(&mut self, machine_id: NodeId) {
+        self.driver(machine_id).observed.has_set_files_aside = true;
+        self.directory(machine_id).history.held_keys.clear();
+    }
+
     /// Called at each tick.
     pub(super) fn check_machine(&mut self, machine_id: NodeId) {
         let others = self.machine_ids().filter(|other| *other != machine_id && self.are_connected(machine_id, *other));
@@ -307,10 +313,12 @@ impl World {
             .collect();
         let Some(node) = self.active_node(machine_id) else { return };
         let keys = keys_of(node.service());
-        let keeps_all = self.driver(machine_id).observed.keys.is_subset(&keys);
+        let may_have_forked = self.may_have_lost_writes(self.cluster_at(machine_id));
+        let observed = &mut self.driver(machine_id).observed;
+        let keeps_all =
+            observed.keys.is_subset(&keys) || may_have_forked && mem::take(&mut observed.has_set_files_aside);
         self.require(Oracle::Lifecycle, keeps_all, || format!("{machine_id} drops a write that it has executed"));
-        self.directory(machine_id).history.held_keys =
-            std::mem::replace(&mut self.driver(machine_id).observed.keys, keys);
+        self.directory(machine_id).history.held_keys = mem::replace(&mut self.driver(machine_id).observed.keys, keys);
         self.check_reasons_to_stop(machine_id, "goes on");
     }
 

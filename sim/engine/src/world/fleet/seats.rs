@@ -3,8 +3,9 @@
 //! A new directory does not know its cluster until the bootstrap is complete. Until then it has a ghost to itself, and
 //! then its model moves to the ghost of the cluster.
 //!
-//! The protocol assumes that a disk never goes back in time. So once a node runs on a copy of a directory, its cluster
-//! loses its ghost, and only the oracles of the fleet judge it.
+//! The protocol assumes that a disk never goes back in time. So once a node runs on a copy that it does not
+//! recognize, its cluster loses its ghost, and only the oracles of the fleet judge it. The same happens when a clone
+//! begins to vote, or when old copies resume: see [`super::copies`].
 
 use super::startup::genesis_of;
 use crate::{
@@ -30,6 +31,7 @@ pub(super) enum Provenance {
     Founding,
     /// It was created empty, to join a running cluster.
     Joining,
+    /// It is an old copy that its member does not recognize.
     Copied,
 }
 
@@ -37,7 +39,7 @@ pub(super) enum Provenance {
 #[derive(Clone, Default)]
 pub(super) struct DirectoryOrigin {
     pub provenance: Provenance,
-    was_opened: bool,
+    pub was_opened: bool,
     /// The index, log time and state hash of the restored data with which the directory began.
     base: Option<(Index, Time, u64)>,
 }
@@ -150,7 +152,7 @@ impl World {
         self.processes[usize::from(machine_id.0)].seat = Some(seat);
     }
 
-    fn dismiss_ghost(&mut self, cluster: ClusterId) {
+    pub(super) fn dismiss_ghost(&mut self, cluster: ClusterId) {
         let Some(Some(ghost)) = self.fleet.ghosts.insert(cluster, None) else { return };
         if ghost == SCENARIO_GHOST {
             self.stop_clients();
@@ -183,7 +185,8 @@ mod tests {
 
     fn world_after(lines: &str) -> World {
         let mut world = World::default();
-        let outcome = world.run(&format!("lifecycle\ncluster nodes=3\n{lines}").parse().unwrap());
+        let outcome = world
+            .run(&format!("lifecycle\ncluster nodes=3 capacities=on upgraded_capacities=on\n{lines}").parse().unwrap());
         assert_eq!(outcome.violation, None);
         world.outcome = outcome;
         world
@@ -216,11 +219,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_loses_its_ghost_and_its_clients_only_when_a_copy_runs() {
+    fn a_cluster_loses_its_ghost_and_its_clients_only_when_an_unrecognized_copy_runs() {
         let plan = "workload ops=20 think=100ms..200ms\nat 4s copy n1\nrun 8s\nliveness off\n";
         let world = world_after(plan);
         assert_eq!(ghost_positions(&world), [Some(SCENARIO_GHOST); 3]);
         assert!(!world.fleet.has_stopped_clients && world.outcome.counters.get(Counter::Replied) > 0);
+
+        let world = world_after(&format!("{plan}at 6s restore n1 files"));
+        assert_eq!(ghost_positions(&world), [Some(SCENARIO_GHOST); 3]);
+        assert!(!world.fleet.has_stopped_clients && world.outcome.counters.get(Counter::CopiesRecognized) == 1);
 
         let world = world_after(&format!("{plan}at 6s restore n1"));
         assert_eq!(ghost_positions(&world), [None; 3]);

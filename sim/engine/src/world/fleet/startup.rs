@@ -226,6 +226,7 @@ impl World {
     ) {
         let process = &mut self.processes[usize::from(machine_id.0)];
         process.seat = None;
+        process.is_copy = false;
         process.disk.wipe();
         actions.into_iter().for_each(|action| process.disk.apply_now(action));
         let directory = self.directory(machine_id);
@@ -354,9 +355,12 @@ impl World {
 
     fn read_disk(&mut self, machine_id: NodeId) -> Option<SurvivingDisk<AnyService>> {
         let genesis = genesis_of(self.directory(machine_id).metadata.as_ref()?);
-        let disk = &mut self.processes[usize::from(machine_id.0)].disk;
-        let disk = SurvivingDisk::read(&genesis, &self.scenario.cluster.options, AnyService::default(), disk);
-        Some(disk.expect("an undamaged disk can be read"))
+        let process = &mut self.processes[usize::from(machine_id.0)];
+        let options = &self.scenario.cluster.options;
+        let disk = SurvivingDisk::read(&genesis, options, AnyService::default(), &mut process.disk);
+        let mut disk = disk.expect("an undamaged disk can be read");
+        disk.is_copy = process.is_copy;
+        Some(disk)
     }
 
     pub(super) fn open_survivor(&mut self, machine_id: NodeId) -> Option<Survivor<AnyService>> {
@@ -431,9 +435,12 @@ impl World {
         let now = self.now();
         let seed = self.generate_nonce(machine_id) as u64;
         let is_sealed = self.is_sealed(machine_id);
-        let process = &mut self.processes[usize::from(machine_id.0)];
-        let identity = identity_in(&mut process.disk).expect("the disk is undamaged");
+        let identity = identity_in(&mut self.processes[usize::from(machine_id.0)].disk).expect("the disk is undamaged");
         let id = identity.node;
+        // A fleet needs capacities only to reach the newest feature level.
+        let (capacity, upgraded_capacity) =
+            if self.scenario.cluster.upgraded_capacities { self.capacities_of(machine_id, id) } else { (None, None) };
+        let process = &mut self.processes[usize::from(machine_id.0)];
         let mut addresses = BTreeMap::from([(id, own_addresses)]);
         metadata.complete_addresses(id, &mut addresses);
         let replace_after = (command.mode == Mode::Auto).then_some(REPLACE_AFTER);
@@ -443,6 +450,9 @@ impl World {
             addresses: addresses.clone(),
             replace_after,
             is_successor,
+            is_copy: process.is_copy,
+            capacity,
+            upgraded_capacity,
             ..self.scenario.cluster.options.clone()
         };
         let config = NodeConfig { node: id, configuration: genesis_of(&metadata), options };
@@ -471,6 +481,7 @@ impl World {
                 }
                 self.feed_input(machine_id, Input::Quarantine(quarantine));
                 self.check_opened(machine_id);
+                self.observe_opened_copy(machine_id);
                 self.observe_members(machine_id, true);
                 self.feed_input(machine_id, Input::EnableSuccessorSearch);
                 if self.node_at(machine_id).is_some() {

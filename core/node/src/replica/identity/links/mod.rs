@@ -150,7 +150,7 @@ impl Replica {
     /// Sets the election timer, so that an existing leader or candidate has time to make contact. The only voter
     /// campaigns at once. So does the first member with the best role in a new cluster. If there is a leader after all,
     /// the pre-vote fails.
-    fn await_leader(&mut self, context: &mut StepContext) {
+    pub(super) fn await_leader(&mut self, context: &mut StepContext) {
         self.election.observe(context, ElectionEvent::WaitBegan);
         let first = self.member.members().iter().min_by_key(|id| self.member.role_of(*id));
         let is_first = self.member.promised() == View::ZERO && first == Some(self.member.id);
@@ -171,6 +171,7 @@ impl Replica {
         self.member.links.reset_link(peer, context.now);
         self.member.paces.forget(peer);
         self.catch_up.link_reset(peer);
+        self.confirmation.link_reset(peer);
 
         if up {
             self.member.links.connected.insert(peer);
@@ -247,6 +248,7 @@ impl Replica {
         if is_newly_bound && let Some(startup_options) = &self.member.options.startup_options {
             context.send_to(from, PeerMessage::Launched(startup_options.clone()));
         }
+        self.query_voters(context, NodeSet::only(from));
     }
 
     /// Stores a peer's startup options. The protocol does not depend on them, so a lost message only means that

@@ -12,6 +12,8 @@ pub(super) struct CandidateChecks {
     /// The time of the latest step in which the member may campaign without a pre-vote: the leader of the promised view
     /// has transferred leadership to it, or the member is the leader and moves to a higher view.
     pre_vote_exempt_at: Option<Time>,
+    /// The view that a confirmed copy is about to promise. It is the member's own, but nobody campaigns for it.
+    promise_of_copy: Option<View>,
     /// For each peer: the index below which the parts of its promise for the current view have arrived without a gap.
     promise_received_below: BTreeMap<NodeId, Index>,
     /// The peers whose whole promise has arrived.
@@ -66,9 +68,11 @@ impl CandidateChecks {
                 self.pre_vote = Some(PreVote { view, replied: only_self, missing_leader: only_self });
             }
             NodeEvent::SteppedDown { reason: StepDown::Renewed, .. } => self.pre_vote_exempt_at = Some(now),
+            NodeEvent::CopyConfirmed { view, .. } => self.promise_of_copy = Some(view),
             NodeEvent::Promised { view } => {
-                let Self { pre_vote, pre_vote_exempt_at: exempt_at, .. } = std::mem::take(self);
-                let is_candidacy = view.node == node && view != View::first_of(view.epoch());
+                let Self { pre_vote, pre_vote_exempt_at: exempt_at, promise_of_copy, .. } = std::mem::take(self);
+                let is_candidacy =
+                    view.node == node && view != View::first_of(view.epoch()) && promise_of_copy != Some(view);
                 let has_won = pre_vote.is_some_and(|PreVote { replied, missing_leader, .. }| {
                     epoch.quorums.is_phase1_quorum(missing_leader) && epoch.quorums.is_phase2_quorum(replied)
                 });

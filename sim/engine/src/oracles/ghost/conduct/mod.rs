@@ -7,6 +7,7 @@
 //! input counts as evidence, even one that the member is allowed to ignore.
 
 mod candidacy;
+mod confirmation;
 mod grants;
 mod leading;
 mod learning;
@@ -19,6 +20,7 @@ use super::{
 };
 use crate::oracle::Oracle;
 use candidacy::CandidateChecks;
+use confirmation::ConfirmationChecks;
 use grants::LeaseGrantChecks;
 use iosdb_core::{Index, Input, NodeEvent, NodeId, Output, Time, View, journal::Recovered, message::PeerMessage};
 use leading::LeaderChecks;
@@ -34,6 +36,7 @@ pub(super) struct ProcessChecks {
     /// The committed indexes above the commit index.
     committed: BTreeSet<Index>,
     candidacy: CandidateChecks,
+    pub(super) confirmation: ConfirmationChecks,
     grants: LeaseGrantChecks,
     leading: LeaderChecks,
     learning: LearnerChecks,
@@ -71,6 +74,7 @@ impl ProcessChecks {
             process: Process { node, now, promised, commit_index: Index::ZERO, led_view: View::ZERO },
             committed: recovered.entries.iter().filter(|entry| entry.committed).map(|entry| entry.index).collect(),
             candidacy: CandidateChecks::default(),
+            confirmation: ConfirmationChecks::default(),
             grants: LeaseGrantChecks::new(now),
             leading: LeaderChecks::default(),
             learning: LearnerChecks::new(recovered),
@@ -83,6 +87,7 @@ impl ProcessChecks {
 
     pub(super) fn on_input(&mut self, now: Time, input: &Input, epochs: &Epochs) -> Result<(), PropertyViolation> {
         self.process.now = now;
+        self.confirmation.on_input(input);
         match input {
             Input::Client { connection, request } => {
                 self.leading.on_request(*connection, request);
@@ -110,6 +115,7 @@ impl ProcessChecks {
         let epoch = self.process.epoch(epochs)?;
         self.grants.on_output(process, output, epoch)?;
         self.candidacy.on_output(process, output, epoch)?;
+        self.confirmation.on_output(process, output, epoch)?;
         self.leading.on_output(process, output, epoch)?;
         self.learning.on_output(process, output, epoch)?;
         self.repair.on_output(process, output, epoch)?;

@@ -51,6 +51,7 @@ impl RepairChecks {
     ) -> Result<(), PropertyViolation> {
         match output {
             Output::Event(NodeEvent::WindowOpened { commit_index, .. }) => self.lower_target(*commit_index, epoch),
+            Output::Event(NodeEvent::CopyConfirmed { resumes: false, .. }) => self.target = Index::MAX,
             Output::Event(NodeEvent::LogRepaired) => {
                 self.lost_through = Index::ZERO;
                 process.require(process.commit_index >= self.target, Recovery, || match self.target {
