@@ -55,6 +55,8 @@ pub enum Action {
     SaveFiles,
     /// Puts directories back from their file backups.
     PutBack(MachineSet),
+    /// `ios recover accept`.
+    AcceptCopy(MachineId),
 }
 
 /// A selection of actions. The number of states grows about twentyfold with each step if all actions are possible, so a
@@ -92,7 +94,7 @@ impl Topic {
             Remove { .. } => &[Self::Takeovers],
             BackUp(_) | Restore { .. } => &[Self::Restores],
             Force(_) | ForceRenamed(_) | RemoveFlag(_) => &[Self::Copies],
-            Wipe(_) | Move { .. } | Copy { .. } | SaveFiles | PutBack(_) => &[Self::Copies],
+            Wipe(_) | Move { .. } | Copy { .. } | SaveFiles | PutBack(_) | AcceptCopy(_) => &[Self::Copies],
             Pause(_) => &[],
         };
         self == Self::Everything || topics.contains(&self)
@@ -123,6 +125,7 @@ impl Action {
             Self::BackUp(machine) => Self::BackUp(rename(machine)),
             Self::Restore { on, members } => Self::Restore { on: rename_all(on), members: rename_all(members) },
             Self::PutBack(machines) => Self::PutBack(rename_all(machines)),
+            Self::AcceptCopy(machine) => Self::AcceptCopy(rename(machine)),
         }
     }
 }
@@ -151,6 +154,7 @@ impl fmt::Display for Action {
             Self::Restore { on, members } => write!(f, "restore the backup on {on}, for a cluster of {members}"),
             Self::SaveFiles => write!(f, "back up the files of all machines"),
             Self::PutBack(machines) => write!(f, "put the saved files back on {machines}"),
+            Self::AcceptCopy(machine) => write!(f, "accept the copy on {machine}"),
         }
     }
 }

@@ -90,6 +90,8 @@ pub struct Ghost {
     origins: Vec<Origin>,
     /// Each fact, with the places that hold it.
     facts: Vec<(Fact, Places)>,
+    /// The era that began each time that copies of a cluster resumed.
+    resumptions: Vec<(ClusterNumber, Era)>,
 }
 
 impl Ghost {
@@ -125,6 +127,14 @@ impl Ghost {
 
     pub fn is_same_family(&self, first: ClusterNumber, second: ClusterNumber) -> bool {
         self.lineage(first).last() == self.lineage(second).last()
+    }
+
+    pub fn record_resumption(&mut self, cluster: ClusterNumber, era: Era) {
+        self.resumptions.push((cluster, era));
+    }
+
+    pub fn resumptions(&self) -> impl Iterator<Item = (ClusterNumber, Era)> {
+        self.resumptions.iter().copied()
     }
 
     pub fn record(&mut self, fact: Fact, holders: MachineSet) {

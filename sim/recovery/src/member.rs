@@ -35,6 +35,8 @@ pub struct Log {
     pub reservation: Option<(NodeId, MachineId)>,
     /// The era of the current revision.
     pub era: Era,
+    /// The era that began when copies last resumed. The cluster has given up the earlier writes that they lacked.
+    pub resumed_in: Era,
 }
 
 impl Log {
@@ -84,6 +86,15 @@ pub enum Retirement {
     Forked,
 }
 
+/// What the marker of a directory shows.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Marker {
+    Original,
+    Copy,
+    /// `ios recover accept` has run on the copy.
+    AcceptedCopy,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Directory {
     pub disk: DiskId,
@@ -93,6 +104,7 @@ pub struct Directory {
     /// Whether it has ever followed a leader.
     pub has_promised: bool,
     pub retirement: Option<Retirement>,
+    pub marker: Marker,
     pub metadata: MetadataId,
 }
 
@@ -100,6 +112,24 @@ impl Directory {
     pub fn votes(&self) -> bool {
         self.log.cluster.is_none() || self.log.lists(self.disk)
     }
+
+    pub fn is_copy(&self) -> bool {
+        self.marker != Marker::Original
+    }
+
+    /// The result of copying the files. Before its first leader, a cluster has no feature level that heeds the marker.
+    pub fn copied(self) -> Self {
+        Self { marker: if self.has_promised { Marker::Copy } else { Marker::Original }, ..self }
+    }
+}
+
+/// What a copy learns from the voters to which it has links. The first two sets include the copy itself.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct CopyReplies {
+    pub responding: NodeSet,
+    pub copies: NodeSet,
+    /// The other voters, if they have writes that all of those copies lack.
+    pub ahead: NodeSet,
 }
 
 /// The result of `ios backup`. Its writes are in the ghost state.

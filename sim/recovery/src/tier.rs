@@ -39,8 +39,7 @@ const NIGHTLY_SEARCHES: &[Bounds] = &[
 const LIMITS: &[Violation] = &[
     Violation::CopiesBothServe,
     Violation::TakeoverMissesUnseenSuccessor,
-    Violation::OldCopyClaimsEveryWrite,
-    Violation::OldCopyRepeatsRevisions,
+    Violation::RevisionsFallBelowUnseenCopy,
     Violation::RevisionsFallBelowUnseenCluster,
     Violation::LeftoverFlagActsOnOtherDirectory,
 ];

@@ -39,6 +39,8 @@ violations! {
     2 TakeoverMissesUnseenSuccessor "A takeover needs no acceptance, but lacks the writes of an unseen successor.",
     2 KnownLossIsNotAccepted "A takeover hides that it lacks the writes of a successor that it knows.",
     2 OldCopyClaimsEveryWrite "A takeover on an old copy hides that it lacks writes of its own cluster.",
+    2 TakeoverMissesUnseenCopy "A takeover needs no acceptance, but lacks the writes of copies that have resumed.",
+    3 RevisionsFallBelowUnseenCopy "Members serve below the revisions of copies that have resumed without them.",
     3 OldCopyRepeatsRevisions "Old copies of directories issue revisions that their cluster has issued before.",
     3 RevisionsFallBelowKnownCluster "A cluster serves below the revisions of one with which it is in contact.",
     3 RevisionsFallBelowOverruledCluster "A cluster serves below the revisions of one that it has overruled.",

@@ -117,6 +117,7 @@ fn examine(world: &World) -> Vec<(MachineId, Examined)> {
                 log_length: world.ghost.facts_at(id).filter(|fact| matches!(fact, Fact::Write { .. })).count(),
                 is_restored: machine.data.is_some_and(|data| data.is_restored()),
                 rejected_by: machine.rejected_by.map(|peer| world.directory(peer).node),
+                copy_replies: world.copy_replies(id),
             },
         }
     };
@@ -128,6 +129,7 @@ fn action_for(world: &World, advice: Advice) -> Action {
         Advice::Start(machine) => Action::Start(machine),
         Advice::Stop(machine) => Action::Stop(machine),
         Advice::Resume(machine) => Action::Resume(machine),
+        Advice::AcceptCopy(machine) => Action::AcceptCopy(machine),
         Advice::TakeOver(machine) => Action::TakeOver(machine),
         Advice::MoveBack(from) => {
             let directory = world.directory(from);

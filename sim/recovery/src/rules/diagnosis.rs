@@ -2,13 +2,14 @@
 
 use super::{
     Rules,
+    copies::report_of_copy,
     gate::OpenMember,
     node::{addresses_of, endpoint_of, machine_at},
 };
 use crate::{
     hashing::{Map, fingerprint},
     ids::MachineId,
-    member::Member,
+    member::{CopyReplies, Member},
 };
 use iosdb_core::{
     Index, Nanos, NodeId,
@@ -36,6 +37,8 @@ pub enum Examined {
         is_restored: bool,
         /// A member whose node rejects this one's links.
         rejected_by: Option<NodeId>,
+        /// Set for a voter whose directory is a copy.
+        copy_replies: Option<CopyReplies>,
     },
 }
 
@@ -45,6 +48,7 @@ pub enum Advice {
     Start(MachineId),
     Stop(MachineId),
     Resume(MachineId),
+    AcceptCopy(MachineId),
     TakeOver(MachineId),
     /// Make the addresses agree. The model has no configuration files to edit, so it moves the member back instead.
     MoveBack(MachineId),
@@ -123,7 +127,7 @@ fn current_problems(examined: &[(MachineId, Examined)], reports: &[Option<Report
 }
 
 fn report_of(OpenMember { gate, node, .. }: &OpenMember, state: Examined) -> Option<Report> {
-    let Examined::Running { log_length, is_restored, rejected_by, .. } = state else { return None };
+    let Examined::Running { log_length, is_restored, rejected_by, copy_replies, .. } = state else { return None };
     let mut report = node.report();
     report.status.commit_index = Index(log_length as u64);
     report.status.applied = report.status.commit_index;
@@ -135,6 +139,7 @@ fn report_of(OpenMember { gate, node, .. }: &OpenMember, state: Examined) -> Opt
     report.spec = Some(node.configuration().spec().clone());
     report.client_addresses = node.addresses().into_iter().filter_map(|(id, own)| Some((id, own.peer?))).collect();
     report.may_shorten_members = is_restored;
+    report.copy = copy_replies.map(|replies| report_of_copy(&node.member.directory, replies));
     report.host.is_durable = true;
     gate.complete_report(&mut report);
     Some(report)
@@ -158,7 +163,7 @@ fn advice_for(problems: &[Problem], examined: &[(MachineId, Examined)], reports:
         let subject = problem.member.map(|position| examined[position].0);
         match problem.remedy.step {
             Step::Start | Step::StartIfStopped => steps.extend(subject.map(Advice::Start)),
-            Step::StartMembers | Step::StartQuorum | Step::CompleteBootstrap => {
+            Step::StartMembers | Step::StartQuorum | Step::CompleteBootstrap | Step::ConfirmCopy => {
                 steps.extend(stopped.clone().map(|(machine, _)| Advice::Start(*machine)));
             }
             Step::UseOriginalDirectory | Step::StopForkedMembers | Step::StopOneLeader => {
@@ -177,6 +182,7 @@ fn advice_for(problems: &[Problem], examined: &[(MachineId, Examined)], reports:
         for last_resort in &problem.remedy.last_resorts {
             match last_resort {
                 LastResort::Resume => last_resorts.extend(subject.map(Advice::Resume)),
+                LastResort::AcceptCopy { .. } => last_resorts.extend(subject.map(Advice::AcceptCopy)),
                 LastResort::TakeOver { survivor } => last_resorts.push(Advice::TakeOver(examined[*survivor].0)),
                 LastResort::ContinueRecovery => last_resorts.extend(subject.map(Advice::TakeOver)),
                 LastResort::ChooseFork => last_resorts.extend(machines().map(Advice::TakeOver)),
@@ -191,7 +197,7 @@ fn advice_for(problems: &[Problem], examined: &[(MachineId, Examined)], reports:
                 | LastResort::StopAndRejoin
                 | LastResort::JoinOtherCluster
                 | LastResort::EmptyDifferingMember => last_resorts.extend(subject.map(Advice::Empty)),
-                LastResort::ReplaceVoter | LastResort::DeleteKeys | LastResort::AcceptCopy { .. } => {}
+                LastResort::ReplaceVoter | LastResort::DeleteKeys => {}
             }
         }
     }

@@ -3,6 +3,7 @@
 //!
 //! The rules are pure functions, and most members occur in many states. So the results are cached.
 
+mod copies;
 mod diagnosis;
 mod gate;
 mod node;

@@ -38,7 +38,8 @@ impl Rules {
         // As in `iosdb_core::recover`: a disk has every chosen write if the others cannot choose one without it.
         let voters = directory.log.voters().filter(|voter| voter.disk != directory.disk);
         let others: NodeSet = voters.map(|voter| voter.node).collect();
-        let is_complete = !is_retired && !node.configuration().quorums().has_phase2_quorum(others);
+        let is_complete =
+            !is_retired && !directory.is_copy() && !node.configuration().quorums().has_phase2_quorum(others);
         let disk = RecoveredDisk {
             identity: node.identity().clone(),
             is_identity_lost: false,

@@ -7,7 +7,7 @@
 use super::World;
 use crate::{
     ghost::{Fact, Origin, Overruling},
-    ids::{ClusterNumber, MachineId, MachineSet},
+    ids::{ClusterNumber, Era, MachineId, MachineSet},
     rules::Successor,
     violation::{Violation, Violations},
 };
@@ -134,6 +134,15 @@ fn check_one_writer(world: &World, first: MachineId, second: MachineId) -> Optio
     })
 }
 
+/// Whether copies have resumed without the directory on `machine`, before the writes of `era`.
+fn has_missed_resumption(world: &World, machine: MachineId, era: Era) -> bool {
+    let log = &world.directory(machine).log;
+    world
+        .ghost
+        .resumptions()
+        .any(|(cluster, began)| Some(cluster) == log.cluster && log.resumed_in < began && began <= era)
+}
+
 /// Guarantees 2 and 4, for a takeover that the rules have just permitted on `machine`.
 pub fn check_takeover(
     world: &World,
@@ -146,12 +155,15 @@ pub fn check_takeover(
     let cluster = world.cluster_at(machine).expect("a survivor has a cluster");
     let is_accepted = is_forced || successor.needs_acceptance;
     // The writes of other branches were given up when this cluster was created.
-    for (writer, _) in ghost.writes_missing_at(machine).filter(|(writer, _)| ghost.is_in_lineage(cluster, *writer)) {
+    for (writer, era) in ghost.writes_missing_at(machine).filter(|(writer, _)| ghost.is_in_lineage(cluster, *writer)) {
         let side = Side::new(world, machine, writer);
-        if side.has_accepted_overruling() || is_accepted && !successor.claims_every_write {
+        let is_given_up = writer == cluster && era < world.directory(machine).log.resumed_in;
+        if is_given_up || side.has_accepted_overruling() || is_accepted && !successor.claims_every_write {
             continue;
         }
-        violations.insert(if writer == cluster {
+        violations.insert(if writer == cluster && has_missed_resumption(world, machine, era) {
+            Violation::TakeoverMissesUnseenCopy
+        } else if writer == cluster {
             Violation::OldCopyClaimsEveryWrite
         } else if side.has_overruled() {
             Violation::KnownLossIsNotAccepted
@@ -210,7 +222,9 @@ fn check_numbers(world: &World, leader: MachineId) -> Violations {
         let witnesses = running_members_of(world, writer).filter(|machine| world.directory(machine).log.era >= era);
         // Anybody can call, so a cluster knows only those that it dials.
         let is_in_contact = dials(world, world.led_by(leader), witnesses);
-        violations.insert(if writer == cluster {
+        violations.insert(if writer == cluster && has_missed_resumption(world, leader, era) {
+            Violation::RevisionsFallBelowUnseenCopy
+        } else if writer == cluster {
             Violation::OldCopyRepeatsRevisions
         } else if is_in_contact {
             Violation::RevisionsFallBelowKnownCluster

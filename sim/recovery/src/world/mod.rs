@@ -4,6 +4,7 @@
 //! changes any more. Then each cluster with a leader acknowledges a write. So "after a bounded time" means "in every
 //! state", and the order in which members meet is explored through partitions, stops and starts.
 
+mod copies;
 pub mod guarantees;
 mod network;
 mod operator;
@@ -46,6 +47,10 @@ impl Data {
     /// Whether it holds the state of an earlier cluster, and waits for the bootstrap.
     pub fn is_restored(&self) -> bool {
         self.pending_origin.is_some_and(|origin| origin != Origin::Empty)
+    }
+
+    fn copied(self) -> Self {
+        Self { directory: self.directory.copied(), ..self }
     }
 }
 

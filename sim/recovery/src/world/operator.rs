@@ -5,7 +5,7 @@ use crate::{
     action::Action,
     ghost::{Fact, Overruling, Place},
     ids::{ClusterNumber, MachineId, MachineSet},
-    member::{Backup, Flags, Voter},
+    member::{Backup, Flags, Marker, Voter},
     rules::Rules,
     violation::Violations,
 };
@@ -60,6 +60,9 @@ impl World {
                 self.ghost.is_same_family(*other, own) && !self.ghost.is_in_lineage(*other, own)
             };
             actions.extend(self.ghost.clusters().filter(is_rival).map(|other| Action::Abandon(machine, other)));
+        }
+        if self.directory(machine).marker == Marker::Copy && self.running().contains(machine) {
+            actions.push(Action::AcceptCopy(machine));
         }
         actions.push(Action::Wipe(machine));
         for to in self.all.filter(|other| self.machine(other).data.is_none()).iter() {
@@ -147,6 +150,7 @@ impl World {
             Action::Restore { on, members } => self.restore(context, on, members),
             Action::SaveFiles => self.save_files(),
             Action::PutBack(machines) => self.put_back(context, machines),
+            Action::AcceptCopy(machine) => self.accept_copy(machine),
         }
     }
 
@@ -244,8 +248,14 @@ impl World {
         self.plug_in(to, from);
         let target = self.machine_mut(to);
         target.flags = Some(Flags { is_forced: false, ..flags });
-        target.data = source.data.map(|data| Data { has_seen_flag: false, ..data });
+        target.data = source.data.map(|data| Data { has_seen_flag: false, ..data.copied() });
         self.ghost.copy(Place::Directory(from), Place::Directory(to), |_| true);
+    }
+
+    fn accept_copy(&mut self, machine: MachineId) {
+        if let Some(data) = self.machine_mut(machine).data.as_mut().filter(|data| data.directory.is_copy()) {
+            data.directory.marker = Marker::AcceptedCopy;
+        }
     }
 
     fn move_member(&mut self, context: &mut Context<'_>, from: MachineId, to: MachineId) {
@@ -300,7 +310,7 @@ impl World {
             let (flags, data) = machine.saved_files.expect("the others were left out");
             let is_forced = machine.flags.is_some_and(|flags| flags.is_forced);
             machine.flags = Some(Flags { is_forced, ..flags });
-            machine.data = Some(data);
+            machine.data = Some(data.copied());
             self.ghost.copy(Place::SavedFiles(id), Place::Directory(id), |_| true);
             self.start(context, id, false);
         }

@@ -4,7 +4,7 @@ use super::{Context, Data, Process, Stop, World, guarantees};
 use crate::{
     ghost::{Fact, Origin, Place},
     ids::{DiskId, Era, MachineId, MachineSet, MetadataId},
-    member::{Directory, Log, Standing, Voter},
+    member::{Directory, Log, Marker, Standing, Voter},
     rules::{Start, StartStep},
     violation::Violation,
 };
@@ -98,8 +98,16 @@ impl World {
         let machine = self.machine_mut(id);
         machine.disks_formatted += 1;
         let disk = DiskId { machine: id, serial: machine.disks_formatted };
-        let directory =
-            Directory { disk, node, log, standing: Standing::Initial, has_promised: false, retirement: None, metadata };
+        let directory = Directory {
+            disk,
+            node,
+            log,
+            standing: Standing::Initial,
+            has_promised: false,
+            retirement: None,
+            marker: Marker::Original,
+            metadata,
+        };
         machine.data.insert(Data { directory, pending_origin: None, has_seen_flag: false, stop: None })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A voter that is linked to a majority, and has the most recent log among them, leads. Its followers get its log at
 //! once. The protocol's own defenses are reduced to their effect: a voter that has seen a later life of a disk retires
-//! an old copy of it, and members whose logs have forked have no link.
+//! an old copy of it, and members whose logs have forked have no link. [`super::copies`] decides when a copy votes.
 
 use super::{Process, World};
 use crate::{
@@ -23,7 +23,7 @@ impl World {
             self.catch_up_with_peers(rules, machine);
         }
         for candidate in active.iter() {
-            if let Some(group) = self.electorate_of(candidate) {
+            if let Some(group) = self.electorate_of(rules, candidate) {
                 self.lead(rules, candidate, group);
             }
         }
@@ -121,7 +121,7 @@ impl World {
     }
 
     /// The members that follow `candidate`, including itself, if it wins an election.
-    fn electorate_of(&self, candidate: MachineId) -> Option<MachineSet> {
+    fn electorate_of(&self, rules: &Rules, candidate: MachineId) -> Option<MachineSet> {
         let directory = self.directory(candidate);
         let machine = self.machine(candidate);
         if machine.process != Process::Running || machine.leader.is_some() || !directory.log.lists(directory.disk) {
@@ -139,7 +139,9 @@ impl World {
         }
         let followers = machine.links.difference(ahead).filter(|peer| self.machine(peer).leader.is_none());
         let group = followers.with(candidate);
-        (directory.log.cluster.is_some() && self.is_quorum(&directory.log, group)).then_some(group)
+        let group = group.difference(self.waiting_copies(rules, group));
+        let is_elected = group.contains(candidate) && self.is_quorum(&directory.log, group);
+        (directory.log.cluster.is_some() && is_elected).then_some(group)
     }
 
     /// Whether the directories on `machines` include a majority of the voters of `log`.
@@ -160,6 +162,12 @@ impl World {
         if rules.must_raise_revision(self.directory(leader)) {
             log.era = self.read_clock();
         }
+        if self.has_resuming_copy(rules, group) {
+            log.era = self.read_clock();
+            log.resumed_in = log.era;
+            self.ghost.record_resumption(log.cluster.expect("a leader has a cluster"), log.era);
+        }
+        self.resolve_copies(group);
         // The learner is promoted one round after it has caught up, so that the gates see it as a learner first.
         if let Some((node, address)) = log.reservation
             && let Some(learner) = group.iter().map(|member| self.directory(member)).find(|own| own.node == node)
