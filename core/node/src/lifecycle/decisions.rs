@@ -66,7 +66,8 @@ impl Claim<'_> {
     }
 }
 
-/// The precedence of the cluster of `sender` over `other`. An overruling stops others only once a quorum has accepted it.
+/// The precedence of the cluster of `sender` over `other`. An overruling stops others only once a quorum has accepted
+/// it.
 pub(super) fn precedence_of(sender: &Handshake, other: Descent<'_>) -> Precedence {
     let extended_successor = sender.details.as_ref().and_then(|details| details.extended_successor);
     let claim = Claim { descent: Descent::of(sender), decisions: &sender.decisions(), extended_successor };

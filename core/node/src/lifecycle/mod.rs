@@ -27,6 +27,5 @@ pub use joiner::{JoinBlocker, Joiner};
 pub use metadata::{JoinedLearner, Metadata};
 pub use node_state::NodeState;
 pub use probe::Probe;
-pub use restore::BackupOrigin;
 pub use startup::{Contents, Intent, MemberListRejection, StartRejection, Startup, Step, WhenEmpty};
 pub use takeover::{RecoveredDisk, Survivor, TakeoverRejection, role_after_takeover};

@@ -16,18 +16,10 @@ use crate::{
     configuration::address::Addresses,
     ids::{ClusterId, DataDirectoryId, NodeId},
     message::{Ancestry, Defeat, DefeatReason, Handshake, MemberState, PeerAddress, Stage},
+    service::origin::BackupOrigin,
     time::unix_time::UnixTime,
 };
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
-
-/// What a backup says about the cluster from which it was taken.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BackupOrigin {
-    /// That cluster, followed by those that it has replaced.
-    pub clusters: Vec<ClusterId>,
-    /// The peer addresses of its members.
-    pub peers: Vec<String>,
-}
+use alloc::{collections::BTreeMap, vec::Vec};
 
 impl Metadata {
     /// Completes the metadata of a disk that is restored from a backup.

@@ -24,8 +24,8 @@ use alloc::{
 #[derive(Clone, Debug)]
 pub struct Survivor<S> {
     pub handshake: Handshake,
-    /// `None` if the disk has every write that its cluster has acknowledged, and the takeover gives up no other cluster.
-    /// Otherwise the members that may have further writes.
+    /// `None` if the disk has every write that its cluster has acknowledged, and the takeover gives up no other
+    /// cluster. Otherwise the members that may have further writes.
     pub missing: Option<NodeSet>,
     /// Whether the takeover completes a resume that no quorum has accepted, and so gives up another cluster's writes.
     pub gives_up_other_cluster: bool,

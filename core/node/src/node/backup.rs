@@ -41,7 +41,7 @@ use crate::{
 
 pub use crate::batch::StartEntry;
 pub use crate::service::origin::{
-    LONG_REVISION_MIN, Origin, RESTORE_GAP, RestoredLeases, RevisionClock, first_number_from_clock,
+    BackupOrigin, LONG_REVISION_MIN, Origin, RESTORE_GAP, RestoredLeases, RevisionClock, first_number_from_clock,
     first_restored_number,
 };
 

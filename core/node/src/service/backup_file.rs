@@ -13,10 +13,9 @@
 //! The lists `"peers"` and `"ancestors"` let a restore find out whether it replaces the backup's cluster. They are
 //! missing in the backups of earlier releases, and are cut short if the line would get too long.
 
-use super::{BackupFilter, BackupPartFilter, SnapshotError};
+use super::{BackupFilter, BackupPartFilter, SnapshotError, origin::BackupOrigin};
 use crate::{
     ClusterId, Index, NodeId, Revision, UnixTime,
-    lifecycle::BackupOrigin,
     message::{Report, is_address},
 };
 use alloc::{

@@ -8,8 +8,9 @@ use super::{
 use crate::{
     batch::StartEntry,
     configuration::feature_level::FIRST_FEATURE_LEVEL,
-    ids::{Index, Revision},
+    ids::{ClusterId, Index, Revision},
 };
+use alloc::{string::String, vec::Vec};
 use core::ops::Range;
 
 /// How far a restore advances the log index. If the clock is implausible or behind the backup, the revision advances by
@@ -121,6 +122,15 @@ impl StartEntry {
             _ => self.first.max(highest + 1),
         }
     }
+}
+
+/// What a backup says about the cluster from which it was taken.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupOrigin {
+    /// That cluster, followed by those that it has replaced.
+    pub clusters: Vec<ClusterId>,
+    /// The peer addresses of its members.
+    pub peers: Vec<String>,
 }
 
 /// What a restore does with leases and their keys.

@@ -20,11 +20,7 @@ use crate::{
     ids::{ClusterNumber, Era, MetadataId},
     member::{Backup, Directory, Member},
 };
-use iosdb_core::{
-    Configuration, Revision,
-    lifecycle::{BackupOrigin, Metadata},
-    message::Quarantine,
-};
+use iosdb_core::{Configuration, Revision, backup::BackupOrigin, lifecycle::Metadata, message::Quarantine};
 use node::{AbstractNode, cluster_id, cluster_number, endpoint_of, revision_in, time_in};
 use std::rc::Rc;
 

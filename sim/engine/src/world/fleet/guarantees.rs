@@ -549,7 +549,7 @@ impl World {
         can_settle || must_give_way
     }
 
-    /// Checks that `revision` is above the revisions that the members of related clusters in contact have had all along.
+    /// Checks that `revision` is above the revisions of the related clusters that are in contact and in quarantine.
     fn check_revision_after_contact(
         &mut self,
         machine_id: NodeId,

@@ -63,8 +63,9 @@ use crate::{
 };
 use iosdb_core::{
     Addresses, ClusterId, ConnectionId, DataDirectoryId, Epoch, Nanos, Node, NodeId, NodeSet, UnixTime,
+    backup::BackupOrigin,
     journal::Recovered,
-    lifecycle::{BackupOrigin, Gate, Metadata},
+    lifecycle::{Gate, Metadata},
     links::LinkInput,
     message::Body,
     service,
