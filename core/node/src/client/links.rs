@@ -8,7 +8,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-/// The longest timeout of an attempt, as a multiple of `try_timeout`.
+/// The limit for a timeout that grows because attempts time out, as a multiple of `try_timeout`.
 const TIMEOUT_FACTOR_MAX: u64 = 8;
 
 /// Maximum number of learned endpoints, which is the maximum size of a cluster.
@@ -458,8 +458,8 @@ impl Links {
     }
 
     /// Records a success, which resets the count of redirects. The `latency` of the response adjusts the endpoint's
-    /// timeout: the timeout is halved, but stays at least twice the latency, and at least `try_timeout`. The maximum
-    /// applies here too, because the timeout is also the time in which the client notices that a member has lost power.
+    /// timeout: the timeout is halved, but stays at least twice the latency, and at least `try_timeout`. A latency
+    /// above the maximum counts as the maximum, because the client needs one timeout to notice a power loss.
     pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Nanos>) {
         self.redirects = 0;
         self.links.iter_mut().for_each(|link| {
@@ -470,7 +470,7 @@ impl Links {
         let timeout_max = self.try_timeout.times(TIMEOUT_FACTOR_MAX);
         let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(latency) = latency {
-            *timeout = Nanos(timeout.0 / 2).max(latency.times(2)).clamp(self.try_timeout, timeout_max);
+            *timeout = Nanos(timeout.0 / 2).max(latency.min(timeout_max).times(2)).max(self.try_timeout);
         }
     }
 
