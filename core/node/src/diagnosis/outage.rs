@@ -111,9 +111,12 @@ pub(super) fn lost_quorum(observations: &Observations<'_>) -> Option<Problem> {
         return None;
     }
     let remaining = quorums.members().difference(lost).difference(sealed);
+    // An incomplete log can be repaired only by a leader, and no election can rely on it.
+    let incomplete = members_where(&|member| member.report().is_some_and(|report| report.status.log_incomplete));
     let is_stuck = |report: &Report| {
-        !quorums.has_both_quorums(remaining.difference(report.forks.iter().copied().collect()))
-            || report.quarantine.is_some()
+        let group = remaining.difference(report.forks.iter().copied().collect());
+        let unknown = quorums.voters().difference(group).union(incomplete);
+        !quorums.has_both_quorums(group) || quorums.has_phase2_quorum(unknown) || report.quarantine.is_some()
     };
     if observations.reports_in(cluster).any(|report| !report.forks.is_empty())
         && observations.reports_in(cluster).all(is_stuck)

@@ -295,9 +295,8 @@ impl<S: Service> Survivor<S> {
                 _ => {}
             }
         }
-        if let Some(quorum) =
-            [on_this_branch, across_fork].into_iter().find(|branch| self.quorums.has_both_quorums(*branch))
-        {
+        let can_elect = |branch: &NodeSet| self.quorums.has_both_quorums(*branch) && !self.is_stuck(*branch, responses);
+        if let Some(quorum) = [on_this_branch, across_fork].into_iter().find(can_elect) {
             let starting: NodeSet = quorum.without(me).iter().filter(|id| latest_of(*id).is_starting()).collect();
             return Err(if self.quorums.has_both_quorums(quorum.difference(starting)) {
                 TakeoverRejection::HasQuorum(quorum)
@@ -311,6 +310,18 @@ impl<S: Service> Survivor<S> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether `branch` is one side of a fork, and has too few complete logs for an election. It would need the logs of
+    /// the other side, which it never gets.
+    fn is_stuck(&self, branch: NodeSet, responses: &[Handshake]) -> bool {
+        let members = || responses.iter().filter(|other| self.is_of_cluster(other));
+        let has_forked = members().any(|other| !other.forks.without(other.node).is_empty());
+        let is_incomplete =
+            |other: &&Handshake| other.details.as_ref().is_some_and(|details| details.is_log_incomplete);
+        let own = self.is_corrupted.then_some(self.handshake.node);
+        let incomplete: NodeSet = members().filter(is_incomplete).map(|other| other.node).chain(own).collect();
+        has_forked && self.quorums.has_phase2_quorum(self.quorums.voters().difference(branch).union(incomplete))
     }
 
     /// The addresses and zones of the members, as last known.

@@ -54,10 +54,13 @@ pub struct HandshakeDetails {
     pub has_quorum: bool,
     /// The cluster to which the sender has yielded. Sent only within a cluster.
     pub defeat: Option<(Handshake, Defeat)>,
+    /// Whether the sender's log may lack records, so that no election can rely on it.
+    pub is_log_incomplete: bool,
 }
 
 tagged!(HandshakeDetails {
     1 is_starting, 2 extended_successor, 3 former_peers, 4 abandonments, 11 decisions, 12 has_quorum, 13 defeat,
+    14 is_log_incomplete,
 });
 
 impl HandshakeDetails {

@@ -181,10 +181,10 @@ fn handshake_encoding_is_stable() {
     let expected = "
         ClusterQuery b50c010014000000000000004ce2c67516500322
           2607010000000000000001020000000000000200
-        ClusterQuery b50c0100610000000000000064ad95c6d950f485
-          260a010000000000000001020000000000000000070101010202010303070103613a310101040401
+        ClusterQuery b50c010064000000000000007461269da23beafe
+          260a010000000000000001020000000000000000080101010202010303070103613a310101040401
           0304020b140103010401030201020701050103623a310301040c01010d1b01010000000000000001
-          0200000000000000000103030100020600
+          02000000000000000001030301000206000e0101
     ";
     let handshake = Handshake { node: NodeId(1), cluster: Some(ClusterId(2)), ..Handshake::default() };
     let evidence = EvidenceOfUse::HasHadSeveralVoters;
@@ -202,6 +202,7 @@ fn handshake_encoding_is_stable() {
             revision_floor: Revision(4),
         }),
         has_quorum: true,
+        is_log_incomplete: true,
         defeat: Some((handshake.clone(), defeat)),
     };
     let handshakes = [handshake.clone().into_greeting(), Handshake { details: Some(details.into()), ..handshake }];

@@ -240,6 +240,7 @@ impl Gate {
             winner.is_some_and(|(winner, defeat)| winner.cluster == caller.cluster && defeat.contends_until.is_some());
         let mut details = self.metadata.handshake_details();
         details.extended_successor = self.extended_successor(node);
+        details.is_log_incomplete = node.status().log_incomplete;
         details.has_quorum = contends || self.metadata.quarantine.is_none() && has_quorum(node);
         if node.status().cluster == caller.cluster {
             details.former_peers.clone_from(&self.metadata.former_peers);
