@@ -105,6 +105,13 @@ pub(super) fn run_all(observations: &Observations<'_>, position: usize, report: 
         Subject { observations, position, member: &observations.members[position], report, status: &report.status };
     let run = |check: &Check| Some(Problem::new(check.name(), Some(position), check.run(&subject)?));
     let mut problems = Vec::from_iter(ROOT_CAUSE_CHECKS.iter().find_map(run));
+    // A copy may wait in vain for a voter that has forked or rejects it. Accepting the copy then loses the least.
+    if let Some(cause) = problems.first_mut().filter(|cause| cause.name != conditions::COPIED_DIRECTORY.name)
+        && report.quarantine.is_none()
+        && !observations.has_leader_in(report.status.cluster)
+    {
+        cause.remedy.last_resorts.splice(..0, copies::copied_directory(&subject).last_resorts);
+    }
     for check in INDEPENDENT_CHECKS {
         let is_split = check.name() == conditions::FOREIGN_MEMBER.name && quarantine::is_split(report);
         let is_error = matches!(check, Simple(condition) | Local(condition, _) if condition.is_error);

@@ -4,7 +4,6 @@ use super::{
     Diagnosis, LastResort, Remedy, Step,
     conditions::{LOG_FORKED, describe_fork},
     consensus::is_bootstrap_disputed,
-    copies::copied_directory,
     observations::{Subject, takes_part},
 };
 use crate::message::{DefeatReason, LinkRejection, Quarantine, Relation, Report};
@@ -34,11 +33,7 @@ pub(super) fn forked(subject: &Subject<'_>) -> Option<Diagnosis> {
     let description = LOG_FORKED.describe(subject.report).or_else(reported_by_leader)?;
     let remedy = match subject.observations.has_leader_in(subject.status.cluster) {
         true => Step::StopForkedMembers.or_else(LastResort::StopAndRejoin),
-        // A side of the fork may be a quorum of copies, which waits in vain for the other side to confirm it.
-        false => {
-            let last_resorts = copied_directory(subject).last_resorts;
-            Remedy { last_resorts, ..Step::KeepForkedDirectories.into() }.or_else(LastResort::ChooseFork)
-        }
+        false => Step::KeepForkedDirectories.or_else(LastResort::ChooseFork),
     };
     Some((description, remedy))
 }
