@@ -356,7 +356,7 @@ impl<S: Service> Survivor<S> {
         };
         // The survivor's own address is included for the members that join later, in case the survivor is removed.
         let learners = old.learners.into_values().map(|learner| learner.peer);
-        for peer in learners.chain(old.addresses.values().filter_map(PeerAddress::of)) {
+        for peer in learners.chain(old.addresses.values().flat_map(PeerAddress::all_of)) {
             metadata.record_former_peer(peer);
         }
         metadata.former_members = old.addresses.into_iter().filter(|(id, _)| *id != node).collect();
