@@ -210,7 +210,7 @@ fn root_opens_nothing_that_the_owner_has_placed_in_a_data_directory() {
     drop(start_member(&cluster, SERVE_COMMAND));
     run(
         &cluster,
-        "cd n0/member/ios; rm metadata genesis; for f in metadata genesis; do ln -s $OLDPWD/vault/secret $f.new; done",
+        "cd n0/member/ios; rm metadata genesis; for f in metadata genesis; do ln -sf $OLDPWD/vault/secret $f.new; done",
     );
     drop(start_member(&cluster, SERVE_COMMAND));
     run(&cluster, "rm -r n0/member/*; ln -s $PWD/vault/secret n0/member/restored.backup");
