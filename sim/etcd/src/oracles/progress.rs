@@ -253,10 +253,12 @@ fn may_have_timed_out(event: &Event<'_>, context: &Context) -> bool {
     event.now.since(context.began_at).times(2) >= timeout || !event.scenario.has_steady_clocks(5000)
 }
 
-/// Whether the call shows its member's own state, and so waits until the member has caught up or rejects it.
+/// Whether the call shows its member's own state, and so waits until the member has caught up or rejects it. A stream
+/// of watches waits before it reads any request, so an invalid request waits too, as in seed 270109807216.
 fn may_wait_for_catch_up(call: &Call) -> bool {
     let is_local = match &call.query {
-        Query::Watch | Query::Status | Query::Hash | Query::HashKv(_) | Query::ListLeases => true,
+        Query::Watch | Query::InvalidWatch => true,
+        Query::Status | Query::Hash | Query::HashKv(_) | Query::ListLeases => true,
         Query::Kv(request) | Query::RangeStream(request) => is_serializable(request),
         _ => false,
     };

@@ -97,6 +97,15 @@ fn a_gateway_may_be_idle_only_while_it_backs_off_or_no_reply_is_due() {
 }
 
 #[test]
+fn an_invalid_watch_may_wait_only_while_its_member_is_unavailable() {
+    for (is_unavailable, expected) in [(true, None), (false, Some(Oracle::Availability))] {
+        let mut call = PendingCall::new("", &Query::InvalidWatch);
+        call.oracle.delay_causes.entry(NodeId(0)).or_default().is_unavailable = is_unavailable;
+        assert_eq!(call.wait_until(1), expected);
+    }
+}
+
+#[test]
 fn a_backoff_does_not_elapse_while_the_simulator_suspends_the_gateway() {
     let resumed_call = || {
         let mut call = PendingCall::new("", &Query::ListLeases).with_rejection(Rejection::Expired);
