@@ -198,6 +198,11 @@ impl<S: Service> SurvivingDisk<S> {
         *has_lost_state || lost_through > compacted_through || entries.values().any(|entry| entry.unknown.is_some())
     }
 
+    /// Whether the log may lack uncommitted records, so that no election can rely on it.
+    pub fn is_log_incomplete(&self) -> bool {
+        self.promise.lost_through > self.promise.commit_index
+    }
+
     /// The time of day of the newest batch that has one, or else that of the state.
     pub fn last_write_time(&self) -> Option<UnixTime> {
         let timestamps = self.promise.entries.values().rev().filter_map(|entry| entry.accepted.as_ref()?.1.timestamp());

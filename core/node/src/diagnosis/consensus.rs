@@ -139,7 +139,8 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Remedy {
         Step::FixDisksFirst.into()
     } else if subject.report.lag.is_none() && members.len() == 1 {
         Step::StopAndKeepData.or_else(LastResort::Rebuild)
-    } else if subject.report.lag.is_none() || members.iter().copied().any(has_new_disk) {
+    } else if subject.report.lag.is_none() || subject.status.log_incomplete || members.iter().copied().any(has_new_disk)
+    {
         Step::KeepDataAndWait.or_else(LastResort::Rebuild)
     } else {
         Step::WaitForElection.into()

@@ -67,7 +67,7 @@ pub(super) fn failed_commit(observations: &Observations<'_>, description: String
 }
 
 /// Detects a permanently lost quorum. A member counts as lost only if its data directory is known to be gone,
-/// or if it runs with a disk that may not vote. Returns `None` if the remaining members form both quorums.
+/// or if it runs with a disk that may not vote. Returns `None` if the remaining members can serve.
 pub(super) fn lost_quorum(observations: &Observations<'_>) -> Option<Problem> {
     let problem =
         |cause: &str, remedy| Some(Problem::new(NO_LEADER.name, None, (format!("{NO_COMMITS}: {cause}"), remedy)));
@@ -115,8 +115,7 @@ pub(super) fn lost_quorum(observations: &Observations<'_>) -> Option<Problem> {
     let incomplete = members_where(&|member| member.report().is_some_and(|report| report.status.log_incomplete));
     let is_stuck = |report: &Report| {
         let group = remaining.difference(report.forks.iter().copied().collect());
-        let unknown = quorums.voters().difference(group).union(incomplete);
-        !quorums.has_both_quorums(group) || quorums.has_phase2_quorum(unknown) || report.quarantine.is_some()
+        !quorums.can_serve(group, incomplete) || report.quarantine.is_some()
     };
     if observations.reports_in(cluster).any(|report| !report.forks.is_empty())
         && observations.reports_in(cluster).all(is_stuck)
@@ -124,11 +123,15 @@ pub(super) fn lost_quorum(observations: &Observations<'_>) -> Option<Problem> {
         let cause = "the log has forked, and no group of members with the same log is a quorum";
         return problem(cause, Step::KeepForkedDirectories.or_else(takeover(observations)?));
     }
-    if quorums.has_both_quorums(remaining) || lost.is_empty() {
+    if quorums.can_serve(remaining, incomplete) || lost.is_empty() {
         return None;
     }
     let lost_names = lost.iter().map(|node| node.to_string()).collect::<Vec<_>>().join(",");
-    let cause = format!("the data of {lost_names} is gone or may not vote, and the remaining members are not a quorum");
+    let shortage = match quorums.has_both_quorums(remaining) {
+        true => "too few of the remaining members have a complete log",
+        false => "the remaining members are not a quorum",
+    };
+    let cause = format!("the data of {lost_names} is gone or may not vote, and {shortage}");
     // `ios recover` can combine only disks of the key-value store, not those of an embedded service.
     let is_embedded = observations.reports().any(|report| report.service_versions.is_some());
     let should_combine = !sealed.is_empty() || !is_embedded && combining_saves_more(observations, quorums);

@@ -234,6 +234,24 @@ fn a_new_disk_without_any_state_is_not_offered_for_a_takeover() {
 }
 
 #[test]
+fn a_majority_with_too_few_complete_logs_is_offered_a_recovery() {
+    let leaderless = |id, log_incomplete| {
+        let mut report = cut_off(id);
+        report.status.reachable = MEMBERS.into();
+        report.status.log_incomplete = log_incomplete;
+        Ok(report)
+    };
+    let is_offered = |responses: &[_]| {
+        remedies(responses).iter().any(|(_, remedy)| remedy.last_resorts.iter().any(LastResort::replaces_cluster))
+    };
+    let lost = || Err(SilenceCause::WaitsWithoutData);
+    assert!(is_offered(&[lost(), leaderless(1, true), leaderless(2, false)]));
+    assert!(!is_offered(&[lost(), leaderless(1, false), leaderless(2, false)]));
+    assert!(is_offered(&[leaderless(0, true), leaderless(1, true), leaderless(2, false)]));
+    assert!(!is_offered(&[leaderless(0, false), leaderless(1, false), leaderless(2, false)]));
+}
+
+#[test]
 fn a_stopped_member_is_started_before_one_that_the_quorum_needs_is_touched() {
     let [leader, mut full] = [0, 1].map(|id| {
         let mut report = healthy(id);

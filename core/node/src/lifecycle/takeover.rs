@@ -35,6 +35,7 @@ pub struct Survivor<S> {
     pub written: Option<UnixTime>,
     /// Whether the disk has lost records or a snapshot.
     pub is_corrupted: bool,
+    is_log_incomplete: bool,
     disk: (ClusterId, DataDirectoryId),
     is_cluster_known: bool,
     may_vote: bool,
@@ -97,6 +98,8 @@ pub struct RecoveredDisk<S> {
     pub is_sealed: bool,
     /// Whether the disk lacks records or a snapshot, or cannot show that it has them all.
     pub is_incomplete: bool,
+    /// See [`SurvivingDisk::is_log_incomplete`].
+    pub is_log_incomplete: bool,
     pub cluster: ClusterId,
     /// `None` if the disk has every write that its cluster has chosen. Otherwise the members that may have others.
     pub missing: Option<NodeSet>,
@@ -119,6 +122,7 @@ impl<S: Service> RecoveredDisk<S> {
         let is_identity_lost = disk.is_identity_lost;
         let is_sealed = disk.is_sealed;
         let is_incomplete = disk.is_corrupted();
+        let is_log_incomplete = disk.is_log_incomplete();
         let last = disk.last();
         let written = disk.last_write_time();
 
@@ -136,6 +140,7 @@ impl<S: Service> RecoveredDisk<S> {
             is_identity_lost,
             is_sealed,
             is_incomplete,
+            is_log_incomplete,
             cluster,
             missing,
             certain,
@@ -195,6 +200,7 @@ impl<S: Service> Survivor<S> {
             certain: disk.certain,
             written: disk.written,
             is_corrupted,
+            is_log_incomplete: disk.is_log_incomplete,
             disk: (cluster, identity.directory_id),
             is_cluster_known,
             may_vote,
@@ -295,8 +301,9 @@ impl<S: Service> Survivor<S> {
                 _ => {}
             }
         }
-        let can_elect = |branch: &NodeSet| self.quorums.has_both_quorums(*branch) && !self.is_stuck(*branch, responses);
-        if let Some(quorum) = [on_this_branch, across_fork].into_iter().find(can_elect) {
+        let incomplete = self.incomplete_logs(responses);
+        let can_serve = |branch: &NodeSet| self.quorums.can_serve(*branch, incomplete);
+        if let Some(quorum) = [on_this_branch, across_fork].into_iter().find(can_serve) {
             let starting: NodeSet = quorum.without(me).iter().filter(|id| latest_of(*id).is_starting()).collect();
             return Err(if self.quorums.has_both_quorums(quorum.difference(starting)) {
                 TakeoverRejection::HasQuorum(quorum)
@@ -312,16 +319,13 @@ impl<S: Service> Survivor<S> {
         }
     }
 
-    /// Whether `branch` is one side of a fork, and has too few complete logs for an election. It would need the logs of
-    /// the other side, which it never gets.
-    fn is_stuck(&self, branch: NodeSet, responses: &[Handshake]) -> bool {
-        let members = || responses.iter().filter(|other| self.is_of_cluster(other));
-        let has_forked = members().any(|other| !other.forks.without(other.node).is_empty());
+    /// The members whose logs may lack records, including this one.
+    fn incomplete_logs(&self, responses: &[Handshake]) -> NodeSet {
+        let members = responses.iter().filter(|other| self.is_of_cluster(other));
         let is_incomplete =
             |other: &&Handshake| other.details.as_ref().is_some_and(|details| details.is_log_incomplete);
-        let own = self.is_corrupted.then_some(self.handshake.node);
-        let incomplete: NodeSet = members().filter(is_incomplete).map(|other| other.node).chain(own).collect();
-        has_forked && self.quorums.has_phase2_quorum(self.quorums.voters().difference(branch).union(incomplete))
+        let own = self.is_log_incomplete.then_some(self.handshake.node);
+        members.filter(is_incomplete).map(|other| other.node).chain(own).collect()
     }
 
     /// The addresses and zones of the members, as last known.

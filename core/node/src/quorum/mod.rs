@@ -184,6 +184,12 @@ impl QuorumSystem {
         self.has_phase1_quorum(nodes) && self.has_phase2_quorum(nodes)
     }
 
+    /// Whether `nodes` can serve without the other voters, if the logs of `incomplete` may lack records. Those members
+    /// vote, but an election needs a complete log from each phase 2 quorum.
+    pub fn can_serve(&self, nodes: NodeSet, incomplete: NodeSet) -> bool {
+        self.has_both_quorums(nodes) && !self.has_phase2_quorum(self.voters.difference(nodes).union(incomplete))
+    }
+
     /// Whether some member can complete a phase 2 quorum, but is never the only member that this quorum shares with a
     /// phase 1 quorum. The cluster can then tolerate that member's disk ignoring syncs.
     pub(crate) fn has_redundant_voter(&self) -> bool {

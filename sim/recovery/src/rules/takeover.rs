@@ -45,6 +45,7 @@ impl Rules {
             is_identity_lost: false,
             is_sealed: is_retired,
             is_incomplete: is_retired,
+            is_log_incomplete: is_retired,
             cluster: cluster_id(directory.log.cluster?),
             missing: (!is_complete).then_some(others),
             certain: Index::ZERO,
