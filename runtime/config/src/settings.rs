@@ -129,10 +129,10 @@ settings! {
     /// takeover is still rejected if the other members have a leader or a quorum. Leave this setting off if somebody
     /// might forget to remove the flag from a unit file.
     promised repeat_force_new_cluster: boolean() => file.repeat_force_new_cluster;
-    /// After a restore, a takeover or an abandoned takeover, the cluster derives its next revision from the clock. It
-    /// waits while the clock precedes the time that is recorded in the data. With this setting it does not wait, so
-    /// revisions and fencing tokens may be lower than those that clients have seen. Use it on all members, for one
-    /// start, if the recorded time is wrong.
+    /// After a restore, a takeover, an abandoned takeover or a start from copies of the data directories, the cluster
+    /// derives its next revision from the clock. It waits while the clock precedes the time that is recorded in the
+    /// data. With this setting it does not wait, so revisions and fencing tokens may be lower than those that clients
+    /// have seen. Use it on all members, for one start, if the recorded time is wrong.
     advanced ignore_clock: boolean() => file.options.ignore_clock;
     /// Additional hosts whose peer certificates this member accepts, whichever member presents them. With TLS, you need
     /// this setting if all other members have moved or were replaced while this member was down, because this member

@@ -1,9 +1,9 @@
 //! Keeps a cluster from deriving its revision from a clock that has been reset.
 //!
-//! After a restore, a takeover or an abandonment, the leader takes the next revision from
-//! [the clock](crate::backup::RevisionClock). A clock that is too early yields revisions that another cluster may have
-//! issued already. The only evidence is the time that is recorded in the state, so the leader waits while its clock
-//! precedes that time. The revision itself is no evidence, because an import can raise it to any value.
+//! After a restore, a takeover, an abandonment or a start from [copies](crate::copies), the leader takes the next
+//! revision from [the clock](crate::backup::RevisionClock). A clock that is too early yields revisions that another
+//! cluster may have issued already. The only evidence is the time that is recorded in the state, so the leader waits
+//! while its clock precedes that time. The revision itself is no evidence, because an import can raise it to any value.
 //!
 //! Waiting only delays a proposal, so it cannot affect agreement.
 
@@ -24,7 +24,7 @@ impl<S: Service> Node<S> {
 
     /// The time in the state, if the cluster needs a revision from the clock and the clock precedes that time.
     pub fn awaited_time_of_day(&self) -> Option<UnixTime> {
-        let needs_clock = self.origin().is_waiting() || self.revision_floor.is_some();
+        let needs_clock = self.origin().is_waiting() || self.revision_floor.is_some() || self.replica.needs_skip();
         self.recorded_time().filter(|_| needs_clock && self.time_for_revision().is_none())
     }
 }

@@ -988,9 +988,10 @@ impl<S: Service> Node<S> {
                 }
                 return;
             }
-            // Copies do not wait for a clock that is too early, because a skip adds at least 2^32 with any clock.
-            let unix_ns = self.time_for_revision().unwrap_or(self.clocks.unix_ns);
-            if self.replica.schedule_skip(self.machine.highest_number(), unix_ns) {
+            if self.replica.needs_skip() {
+                if let Some(unix_ns) = self.time_for_revision() {
+                    self.replica.schedule_skip(self.machine.highest_number(), unix_ns);
+                }
                 return;
             }
             // Every cluster whose members have a capacity logs the capacities before its first request.

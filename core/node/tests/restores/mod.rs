@@ -170,6 +170,22 @@ fn an_operator_can_let_a_restored_cluster_start_with_early_clocks() {
 }
 
 #[test]
+fn a_copy_waits_while_its_clock_precedes_the_data() {
+    let cluster = &mut dated_cluster();
+    let revision = leader(cluster).status().revision;
+    cluster.stop(N0);
+    cluster.options.is_copy = true;
+    cluster.start(N0).unwrap();
+    set_clocks(cluster, &[EARLY_UNIX_NS]);
+    run_timeouts(cluster, 10);
+    assert_eq!(leader(cluster).status().revision, revision);
+    assert_eq!(leader(cluster).awaited_time_of_day(), Some(UnixTime::from_nanos(UNIX_NS)));
+    set_clocks(cluster, &[UNIX_NS]);
+    run_timeouts(cluster, 1);
+    assert_eq!(leader(cluster).status().revision, revision_at(UNIX_NS));
+}
+
+#[test]
 fn a_raise_after_an_abandonment_waits_while_the_clock_precedes_the_data() {
     let cluster = &mut dated_cluster();
     let revision = leader(cluster).status().revision;

@@ -241,15 +241,15 @@ impl Replica {
         }
     }
 
-    /// Schedules the skip entry of a resuming leader, and returns whether the window has to wait for it. `highest` is
-    /// the highest revision or id in the state, and `unix_ns` is the time of day.
-    pub(crate) fn schedule_skip(&mut self, highest: u64, unix_ns: u64) -> bool {
-        let is_resuming = self.member.trust == Trust::Resuming;
-        let Some(leader) = self.member.paxos.leader_mut().filter(|leader| is_resuming && !leader.has_skipped) else {
-            return false;
-        };
+    /// Whether this member leads resuming copies, and has to log a skip entry before it opens its window.
+    pub(crate) fn needs_skip(&self) -> bool {
+        self.member.trust == Trust::Resuming && self.member.paxos.leader().is_some_and(|leader| !leader.has_skipped)
+    }
+
+    /// Schedules that entry. `highest` is the highest revision or id in the state, and `unix_ns` is the time of day.
+    pub(crate) fn schedule_skip(&mut self, highest: u64, unix_ns: u64) {
+        let leader = self.member.paxos.leader_mut().expect("only a leader needs a skip");
         leader.has_skipped = true;
         leader.start_batch = Some(Batch::skip(first_restored_number(highest, unix_ns)));
-        true
     }
 }
