@@ -1,7 +1,7 @@
 //! The remedies for a cluster that is not known to commit writes.
 
 use super::{
-    BlindSpot, DirectoryState, LastResort, MEMBER_DOWN, Observation, Observations, Problem, Remedy, SilenceCause, Step,
+    BlindSpot, DirectoryState, LastResort, MEMBER_DOWN, Observation, Observations, Problem, SilenceCause, Step,
     conditions::{COMMITS_STALLED, NO_LEADER},
     observations::takes_part,
 };
@@ -61,7 +61,10 @@ pub(super) fn failed_commit(observations: &Observations<'_>, description: String
     };
     let remedy = match observations.members.iter().any(may_be_stopped) {
         true => Step::StartMembers.or_else(takeover(observations).unwrap_or(LastResort::Rebuild)),
-        false => Remedy::from(Step::FixMembers),
+        false => {
+            let awaited = observations.reports().find_map(|report| report.awaited_time_of_day);
+            awaited.map_or(Step::FixMembers, Step::SetClocks).into()
+        }
     };
     Problem::new(name, None, (description, remedy))
 }

@@ -4,6 +4,7 @@
 use crate::{
     ids::{NodeId, NodeSet},
     message::LinkRejection,
+    time::unix_time::UnixTime,
 };
 use alloc::{string::String, vec::Vec};
 
@@ -200,6 +201,8 @@ pub enum Step {
     // The whole cluster.
     /// Follow the remedies of the members.
     FixMembers,
+    /// The cluster waits until its clocks have passed this time, at which its data was written.
+    SetClocks(UnixTime),
     /// Start the stopped members, until a quorum is running.
     StartMembers,
     MountAllDisks,

@@ -172,6 +172,8 @@ pub struct Report {
     pub snapshot_received: Utilization,
     /// Set while the member does not vote, because its data directory is a copy.
     pub copy: Option<CopyReport>,
+    /// The time in the state, while the cluster needs a revision from the clock and the clock precedes that time.
+    pub awaited_time_of_day: Option<UnixTime>,
     /// Filled in by the driver.
     pub host: Host,
 }
@@ -182,6 +184,7 @@ tagged!(Report {
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreign_members, 21 addresses, 30 is_left_out,
     40 spec, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 service_versions, 46 is_catching_up,
     47 removed_members, 48 may_shorten_members, 49 snapshot_received, 60 defeat_reason, 61 ancestors, 62 copy,
+    63 awaited_time_of_day,
 });
 
 /// What a member whose data directory is a [copy](crate::copies) waits for.

@@ -665,6 +665,7 @@ impl<S: Service> Node<S> {
             foreign_members: Vec::new(),
             removed_members: Vec::new(),
             defeat_reason: None,
+            awaited_time_of_day: self.awaited_time_of_day(),
             ancestors: Vec::new(),
             may_shorten_members: self.origin().is_waiting() && self.identity().bootstrapped.is_none(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),

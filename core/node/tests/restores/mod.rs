@@ -3,7 +3,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Caller, Input, LeaseId, Nanos, Options, Revision, UnixTime,
+    Caller, Capacity, Input, LeaseId, Nanos, Options, Revision, UnixTime,
     backup::{Restoration, RestoredLeases, first_number_from_clock},
     message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, Rejection},
     permissions::Action,
@@ -171,16 +171,18 @@ fn an_operator_can_let_a_restored_cluster_start_with_early_clocks() {
 
 #[test]
 fn a_copy_waits_while_its_clock_precedes_the_data() {
-    let cluster = &mut dated_cluster();
-    let revision = leader(cluster).status().revision;
-    cluster.stop(N0);
+    let capacity = Some(Capacity::UNLIMITED);
+    let cluster = &mut started(2, Options { capacity, upgraded_capacity: capacity, ..options() });
+    set_clocks(cluster, &[UNIX_NS; 2]);
+    let revision = write(cluster, Operation::put(b"key", b"value"));
+    cluster.ids().iter().for_each(|id| cluster.stop(id));
     cluster.options.is_copy = true;
-    cluster.start(N0).unwrap();
-    set_clocks(cluster, &[EARLY_UNIX_NS]);
+    cluster.ids().iter().for_each(|id| cluster.start(id).unwrap());
+    set_clocks(cluster, &[EARLY_UNIX_NS; 2]);
     run_timeouts(cluster, 10);
-    assert_eq!(leader(cluster).status().revision, revision);
-    assert_eq!(leader(cluster).awaited_time_of_day(), Some(UnixTime::from_nanos(UNIX_NS)));
-    set_clocks(cluster, &[UNIX_NS]);
+    assert!(cluster.nodes().all(|node| node.status().revision <= revision));
+    assert!(cluster.nodes().any(|node| node.report().awaited_time_of_day == Some(UnixTime::from_nanos(UNIX_NS))));
+    set_clocks(cluster, &[UNIX_NS; 2]);
     run_timeouts(cluster, 1);
     assert_eq!(leader(cluster).status().revision, revision_at(UNIX_NS));
 }

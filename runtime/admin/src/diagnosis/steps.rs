@@ -189,6 +189,12 @@ pub(super) fn hint(problem: &Problem, members: &[PolledMember]) -> Hint {
             "fix the problems of the other members first, because too few members are storing new writes".into()
         }
         Step::FixMembers => "fix the problems listed below. If none are listed, read the logs of the members".into(),
+        Step::SetClocks(recorded) => format!(
+            "set the clocks of the members. The cluster derives its next revision from the clock, which shows a time \
+             before {recorded:.0}, when the data was written. If that time is wrong instead, start the members once \
+             with IOS_NODE_IGNORE_CLOCK=true"
+        )
+        .into(),
         Step::StartMembers => "start the stopped members listed below, until a quorum is running".into(),
         Step::MountAllDisks => "if the disks are not mounted, mount them and restart the members".into(),
         Step::FindLostDisks => "keep every data directory, and look for the lost disks. If a lost disk can still be \
