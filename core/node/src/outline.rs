@@ -20,7 +20,7 @@ const RUNS_MAX: usize = 256;
 
 /// The recent runs of a committed log. It may omit any number of the oldest runs, but no later one.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Outline {
+pub struct Outline {
     /// The index and the digest of the first batch of each run, in ascending order.
     runs: VecDeque<(Index, Digest)>,
     /// The last index that was observed, and the kind of its run.
@@ -79,7 +79,7 @@ impl Outline {
             && self.runs.back().is_none_or(|(first, _)| *first <= index)
     }
 
-    pub fn compare(&self, other: &Self) -> LogComparison {
+    pub(crate) fn compare(&self, other: &Self) -> LogComparison {
         let (Some((own_first, own_last)), Some((other_first, other_last))) = (self.range(), other.range()) else {
             return LogComparison::Unknown;
         };

@@ -188,6 +188,7 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::ChallengeAck(start) => write!(f, "ChallengeAck incarnation={}", start.incarnation),
             PeerMessage::CopyQuery(start) => write!(f, "CopyQuery incarnation={}", start.incarnation),
             PeerMessage::CopyReply(reply) => write!(f, "CopyReply {} {:?}", reply.promised, reply.state.trust),
+            PeerMessage::Outline(_) => f.write_str("Outline"),
             PeerMessage::Clock(reading) => write!(f, "Clock {}", reading.unix_ns),
             PeerMessage::Ping(_) => f.write_str("Ping"),
             PeerMessage::Pong { .. } => f.write_str("Pong"),

@@ -3,7 +3,9 @@
 
 use crate::{
     conditions::assert_not_ready,
-    fixture::{Cluster, IOS, Process, eventually, exit_code_and_output, http::serves_no_data},
+    fixture::{
+        Cluster, IOS, Process, eventually, exit_code_and_output, http::serves_no_data, members::join_as_learner,
+    },
 };
 use iosdb_client::driver::query_status;
 use iosdb_core::{Nanos, message::ReportedRole};
@@ -262,4 +264,48 @@ fn outvoted_branch_of_a_forked_log_stays_quarantined_and_can_be_exported() {
     assert_exit_and_output(&cluster, "recover build n0 --to side.ios --accept-loss", 0, "one side of a fork");
     assert_exit_and_output(&cluster, "export --archive side.ios", 0, "alice");
     assert_eq!(cluster.ios(&["get", "a"]), "bob\n");
+}
+
+#[test]
+fn a_copy_that_is_known_to_be_old_cannot_be_accepted() {
+    let mut cluster = Cluster::start(3, "");
+    let copy = copy_data_directory(&mut cluster, 2);
+    cluster.kill(2);
+    cluster.start_member(2);
+    cluster.await_role(2, ReportedRole::Follower);
+    cluster.kill(2);
+    cluster.start_member(2);
+    cluster.await_role(2, ReportedRole::Follower);
+    cluster.kill(2);
+    roll_back(&cluster, 2, copy);
+    cluster.start_member(2);
+    cluster.await_role(2, ReportedRole::Quarantined);
+    eventually("the quarantine is stored", || {
+        let mut command = cluster.command(&["recover", "accept", "n2"]);
+        exit_code_and_output(command.current_dir(cluster.root.path())).1.contains("can never vote")
+    });
+}
+
+#[test]
+fn a_copy_from_before_the_cluster_grew_yields_to_the_later_members() {
+    let mut cluster = Cluster::start(1, "");
+    put(&cluster, "1");
+    cluster.kill(0);
+    let copy = copy_stopped(&cluster, 0);
+    cluster.start_member(0);
+    assert_eq!([join_as_learner(&mut cluster), join_as_learner(&mut cluster)], [1, 2]);
+    cluster.ios(&["member", "add", "1", "2", "--force"]);
+    let revision = put(&cluster, "2");
+    eventually("all have the write", || {
+        (0..3).all(|id| cluster.status(id).is_some_and(|status| status.revision.0 == revision))
+    });
+    (0..3).for_each(|id| cluster.kill(id));
+    roll_back(&cluster, 0, copy);
+    cluster.start_member(0);
+    cluster.await_log(0, "replaces its original");
+    let skipped = cluster.status(0).unwrap().revision;
+    [1, 2].into_iter().for_each(|id| cluster.start_member(id));
+    cluster.await_role(0, ReportedRole::Quarantined);
+    eventually("the revision is raised", || cluster.status(1).is_some_and(|status| status.revision > skipped));
+    assert_eq!(cluster.ios(&["get", "a"]), "2\n");
 }

@@ -36,7 +36,8 @@ pub struct Sighting {
 pub struct Lineage {
     /// The tokens of the latest starts, newest first.
     pub tokens: Vec<u32>,
-    /// What this member has seen of its peers. There is at most one sighting for each member id.
+    /// What this member has seen of its peers. There is at most one sighting for each member id. A directory has a
+    /// sighting of itself if it was a recognized copy, with the promise that it made when it was confirmed.
     pub sightings: Vec<Sighting>,
 }
 
@@ -101,6 +102,15 @@ impl Lineage {
         core::mem::replace(old, new) != new
     }
 
+    pub(crate) fn forget_sighting(&mut self, node: NodeId) {
+        self.sightings.retain(|sighting| sighting.node != node);
+    }
+
+    /// Whether a peer's `sighting` of this directory precedes its confirmation as a copy.
+    pub(crate) fn has_replaced(&self, sighting: &Sighting) -> bool {
+        self.sighting(sighting.node, sighting.disk).is_some_and(|confirmed| sighting.promised < confirmed.promised)
+    }
+
     /// Checks whether the process with this lineage, `incarnation` and `votes` contradicts a peer's `sighting`. The
     /// token of a start that is too old for `tokens` cannot be compared, so it proves nothing.
     pub(crate) fn conflict(
@@ -109,6 +119,9 @@ impl Lineage {
         votes: RecoveredVotes,
         sighting: &Sighting,
     ) -> Option<Conflict> {
+        if self.has_replaced(sighting) {
+            return None;
+        }
         let Some(age) = incarnation.0.checked_sub(sighting.start.incarnation.0) else {
             return Some(Conflict::Superseded);
         };

@@ -9,6 +9,7 @@ use crate::{
         SnapshotMeta, StartupOptions,
         lineage::{CopyReply, Lineage, RecoveredVotes, Sighting, Start},
     },
+    outline::Outline,
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
@@ -281,6 +282,9 @@ pub enum PeerMessage<P = Batch> {
     CopyQuery(Start),
     /// The reply to `CopyQuery`.
     CopyReply(Box<CopyReply>),
+    /// The outline of the sender's committed log, for a peer that is ahead and may have compacted that part of its own.
+    /// Sent only in a cluster that has confirmed a copy.
+    Outline(Box<Outline>),
 }
 
 /// A hash of a service's whole state, for a service whose [fingerprint](crate::service::Service::fingerprint) does not
@@ -520,6 +524,7 @@ impl<P> PeerMessage<P> {
                 | PeerMessage::ProbeAck(_)
                 | PeerMessage::CopyQuery(_)
                 | PeerMessage::CopyReply(_)
+                | PeerMessage::Outline(_)
         )
     }
 
@@ -585,6 +590,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_)
             | PeerMessage::CopyQuery(_)
+            | PeerMessage::Outline(_)
             | PeerMessage::Forked(_)
             | PeerMessage::Clock(_)
             | PeerMessage::Ping(_)

@@ -272,7 +272,7 @@ impl<S: Service> Node<S> {
         config.options.is_copy &= journal.feature_level() >= COPIES_FEATURE_LEVEL;
         if config.options.is_copy {
             // Copies that were made at different times would reject each other, although none is known to be current.
-            journal.lineage_mut().sightings.clear();
+            journal.lineage_mut().sightings.retain(|sighting| sighting.node == config.node);
         }
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let StateReplay {

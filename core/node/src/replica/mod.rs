@@ -288,6 +288,7 @@ impl Replica {
             }
             PeerMessage::CopyQuery(start) => self.copy_query_received(context, from, start),
             PeerMessage::CopyReply(reply) => self.copy_reply_received(context, from, *reply),
+            PeerMessage::Outline(outline) => self.outline_received(context, from, &outline),
             PeerMessage::Launched(startup_options) => self.startup_options_received(context, from, startup_options),
             PeerMessage::Standing(status) => self.status_received(context, from, status),
             PeerMessage::Ping(ping) => self.ping_received(context, from, ping),

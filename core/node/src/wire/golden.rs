@@ -249,6 +249,8 @@ fn state_message_encoding_is_stable() {
           300309
         CopyReply b50c01000c00000000000000117b1d2b3db87a13
           310309010309ac0202030405
+        Outline b50c010010000000000000000962b79ae0b43676
+          320104aac1dfceeeecb7b7b001010402
     ";
     check(&messages, expected);
 }
@@ -266,6 +268,7 @@ fn is_state_message(message: &PeerMessage) -> bool {
             | PeerMessage::DigestDiffers(_)
             | PeerMessage::CopyQuery(_)
             | PeerMessage::CopyReply(_)
+            | PeerMessage::Outline(_)
     )
 }
 

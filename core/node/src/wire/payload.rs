@@ -190,6 +190,7 @@ impl<P> PeerMessage<P> {
             PeerMessage::ChallengeAck(start) => PeerMessage::ChallengeAck(start),
             PeerMessage::CopyQuery(start) => PeerMessage::CopyQuery(start),
             PeerMessage::CopyReply(ref reply) => PeerMessage::CopyReply(reply.clone()),
+            PeerMessage::Outline(ref outline) => PeerMessage::Outline(outline.clone()),
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
             PeerMessage::Clock(ref reading) => PeerMessage::Clock(reading.clone()),

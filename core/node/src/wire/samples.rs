@@ -12,6 +12,7 @@ use crate::{
     ids::{ClusterId, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotMeta,
     message::*,
+    outline::Outline,
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, vec, vec::Vec};
@@ -243,7 +244,14 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
             promised: sighting().promised,
             state: DirectoryState { trust: Trust::Resuming, commit_index: Index(4), last_index: Index(5) },
         })),
+        PeerMessage::Outline(outline()),
     ]
+}
+
+fn outline() -> Box<Outline> {
+    let mut outline = Box::<Outline>::default();
+    outline.observe(Index(4), &Batch::skip(7));
+    outline
 }
 
 fn state_digest() -> Box<StateDigest> {

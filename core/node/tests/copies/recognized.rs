@@ -4,7 +4,7 @@ use super::{N1, N2, has_key, options, started, write_behind_a_copy};
 use crate::fixture::{Cluster, N0, leader, next_write, run_timeouts, send_request, write};
 use iosdb_core::{
     ConnectionId, Input, LeaseId, Nanos, NodeId, Options, RamDisk, Revision,
-    message::{Body, ClientResponse, CopyReport, Rejection},
+    message::{Body, ClientResponse, CopyReport, Quarantine, Rejection},
     service::Watchable,
 };
 use iosdb_store::{ExecutionError, Keys, Operation, Range, Reply, Watch};
@@ -157,4 +157,69 @@ fn a_copy_votes_at_once_below_the_feature_level_for_copies() {
     [N0, N1].into_iter().for_each(|id| start_copy(&mut cluster, id));
     assert!(are_all_resolved(&cluster));
     assert!(write(&mut cluster, Operation::put(b"later", b"")) < Revision(100));
+}
+
+/// Starts `N0` and `N1` from copies while `N2` is away, and accepts them. `N2` has seen the originals restart.
+fn resume_without_a_witness(has_lost_write: bool) -> Cluster {
+    let mut cluster = started(3, options());
+    let copies = copy_all(&cluster);
+    for id in [N0, N1] {
+        for _ in 0..2 {
+            cluster.stop(id);
+            cluster.start(id).unwrap();
+            run_timeouts(&mut cluster, 20);
+        }
+    }
+    if has_lost_write {
+        for _ in 0..5 {
+            write(&mut cluster, Operation::put(b"lost", b""));
+        }
+        run_timeouts(&mut cluster, 20);
+    }
+    cluster.ids().iter().for_each(|id| cluster.stop(id));
+    cluster.network.clear();
+    cluster.observer.session = None;
+    for (id, copy) in [N0, N1].into_iter().zip(copies) {
+        cluster.member(id).disk = copy;
+        start_copy(&mut cluster, id);
+    }
+    cluster.step(N0, Input::AcceptCopy);
+    write(&mut cluster, Operation::put(b"accepted", b""));
+    run_timeouts(&mut cluster, 2);
+    cluster
+}
+
+#[test]
+fn a_voter_that_has_seen_the_originals_does_not_stop_accepted_copies() {
+    for (has_lost_write, restarts) in [(false, false), (true, false), (true, true)] {
+        let mut cluster = resume_without_a_witness(has_lost_write);
+        for id in [N0, N1].into_iter().filter(|_| restarts) {
+            cluster.stop(id);
+            cluster.start(id).unwrap();
+        }
+        cluster.start(N2).unwrap();
+        run_timeouts(&mut cluster, 30);
+        write(&mut cluster, Operation::put(b"later", b""));
+        run_timeouts(&mut cluster, 2);
+        assert!([N0, N1].into_iter().all(|id| has_key(&cluster, id, b"accepted") && has_key(&cluster, id, b"later")));
+        let is_forked = cluster.node(N2).unwrap().quarantine() == Some(&Quarantine::Forked);
+        assert!(is_forked || !has_lost_write && has_key(&cluster, N2, b"later"));
+    }
+}
+
+#[test]
+fn a_rollback_is_still_detected_after_a_directory_was_moved() {
+    let mut cluster = started(3, options());
+    cluster.stop(N1);
+    start_copy(&mut cluster, N1);
+    run_timeouts(&mut cluster, 10);
+    assert!(are_all_resolved(&cluster));
+    let snapshot_of_disk = cluster.member(N1).disk.clone();
+    write(&mut cluster, Operation::put(b"later", b""));
+    run_timeouts(&mut cluster, 2);
+    cluster.stop(N1);
+    cluster.member(N1).disk = snapshot_of_disk;
+    cluster.start(N1).unwrap();
+    run_timeouts(&mut cluster, 2);
+    assert_eq!(cluster.node(N1).unwrap().quarantine(), Some(&Quarantine::OldCopy));
 }

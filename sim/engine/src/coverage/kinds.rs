@@ -59,7 +59,7 @@ kinds! {
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
         Probe ProbeAck ForwardChange ChangeReply Progress Clock Ping Pong Challenge ChallengeAck Forked
-        CopyQuery CopyReply
+        CopyQuery CopyReply Outline
     } never { ClusterQuery StateDigest DigestDiffers };
     ForwardOutcome { Proposed Rejected Overloaded Received } never { Invalid };
     // The lifecycle's `Gate` closes a connection to another cluster before any `Hello` is sent. The other `never`

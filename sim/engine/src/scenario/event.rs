@@ -154,7 +154,7 @@ impl MessageFields {
             PeerMessage::BatchesAsk { view, .. } => (MessageKind::BatchesAsk, Some(*view), None),
             PeerMessage::Batches { batches } => (MessageKind::Batches, None, batches.first().map(|batch| batch.0)),
             PeerMessage::Progress(_) => (MessageKind::Progress, None, None),
-            PeerMessage::Probe(_) | PeerMessage::Challenge(_) | PeerMessage::CopyQuery(_) => {
+            PeerMessage::Probe(_) | PeerMessage::Challenge(_) | PeerMessage::CopyQuery(_) | PeerMessage::Outline(_) => {
                 (MessageKind::Probe, None, None)
             }
             PeerMessage::ProbeAck(_) | PeerMessage::ChallengeAck(_) | PeerMessage::CopyReply(_) => {

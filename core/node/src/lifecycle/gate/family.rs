@@ -17,7 +17,10 @@ use crate::{
         decisions::{Claim, Descent, precedence_of},
         metadata::revision_above,
     },
-    message::{Ancestry, Defeat, DefeatReason, Handshake, HandshakeDetails, Overruling, Precedence, Quarantine, Stage},
+    message::{
+        Ancestry, Defeat, DefeatReason, Handshake, HandshakeDetails, MemberState, Overruling, Precedence, Quarantine,
+        Stage, Status,
+    },
     time::{Nanos, unix_time::UnixTime},
 };
 use alloc::boxed::Box;
@@ -30,6 +33,8 @@ pub(super) const STANDOFF_GAP_MAX: Nanos = Nanos::secs(5);
 /// How long a member that has yielded in a tie still counts as a member of a running quorum. The other side has to
 /// notice the tie in this time. Later, a member in quarantine stops nobody.
 pub const CONTENTION_TIME: Nanos = Nanos::secs(60);
+/// A member whose revision is this far above that of the leader has skipped revisions. The leader is not merely behind.
+const SKIP_MIN: u64 = 1 << 24;
 
 /// A period in which both this cluster and another one of its family have had a leader.
 #[derive(Clone, Copy, Debug)]
@@ -215,6 +220,12 @@ impl Gate {
         }
         if contact.dialed.is_some() && ancestors.is_empty() {
             ancestors.clone_from(&other.ancestry.ancestors);
+        }
+        // A copy may have skipped revisions and served, before it went into quarantine.
+        let Status { leader, revision, .. } = node.status();
+        let has_skipped = other.revision.0.saturating_sub(revision.0) >= SKIP_MIN;
+        if other.state == MemberState::Quarantined && has_skipped && leader == Some(node.id()) {
+            self.raise_floor(node, other, Revision(other.revision.0.saturating_add(1)));
         }
         let Some(HandshakeDetails { extended_successor, former_peers, .. }) = other.details.as_deref() else { return };
         if self.metadata.extended_successor.is_none() || *extended_successor == other.cluster {

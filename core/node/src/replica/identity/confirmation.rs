@@ -64,7 +64,7 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeMap};
 
 /// How many rounds the promise of a confirmed copy is above the highest one that it knows.
-const ROUND_GAP: u64 = 1 << 16;
+pub(super) const ROUND_GAP: u64 = 1 << 16;
 
 /// The progress of a copy towards being resolved. Its [`Trust`] is in the [`Member`].
 #[derive(Clone, Debug, Default)]
@@ -207,6 +207,7 @@ impl Replica {
             self.member.paxos.restart_incomplete();
         }
         context.emit_event(NodeEvent::CopyConfirmed { view, resumes: trust == Trust::Resuming });
+        self.record_confirmation(context, view);
         self.adopt_view(context, view, None);
         self.await_leader(context);
         self.query_voters(context, self.member.other_members());

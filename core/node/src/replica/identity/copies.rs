@@ -18,6 +18,18 @@
 //!
 //! Nothing waits for a sighting to become durable. After a crash the member has an older sighting, which is still true.
 //!
+//! # Confirmed copies
+//! A recognized copy that has been confirmed *replaces* its original: it has made up for the lost votes, or has given
+//! them up. A voter that was away at that time still has a sighting of the original, which must not stop the copy. So
+//! the copy stores a sighting of itself together with its new promise, and sightings of a lower promise are void. The
+//! returning voter forgets its sighting, and goes into quarantine if [its log differs](super::forks).
+//!
+//! This cannot break agreement, because the proof of the confirmation uses no sighting of the copy. An original that
+//! starts again lacks that record, and is rejected as before. The record is lost only together with the promise.
+//!
+//! The original may also have gone on into a later epoch, whose voters the copy does not know. So a copy believes the
+//! sighting of a peer that is not one of its voters, once that peer has shown with a heartbeat that it leads a quorum.
+//!
 //! # Two live copies
 //! A *newcomer* is a new connection for a member that already has a link. The driver holds it back until the replica
 //! decides. A newcomer that would be rejected anyway never disturbs the existing link. For any other newcomer, the
@@ -28,8 +40,12 @@
 //!
 //! A rejected newcomer first gets this member's `Hello`, because it believes only a voter that it has accepted.
 
-use super::{PeerEvidence, links::reason_to_reject};
+use super::{
+    PeerEvidence,
+    links::{is_confirmed_since_sighting, reason_to_reject},
+};
 use crate::{
+    copies::Trust,
     ids::{DataDirectoryId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, Output},
     message::{
@@ -96,6 +112,9 @@ impl PeerEvidence {
     }
 
     pub(super) fn observe_hello(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
+        if is_confirmed_since_sighting(context, hello) {
+            context.journal.lineage_mut().forget_sighting(hello.node);
+        }
         if hello.has_syncs {
             let node = hello.node;
             let disk = hello.directory_id;
@@ -184,6 +203,7 @@ impl PeerEvidence {
         self.forks.remove(&peer);
         self.forked_voters.remove(peer);
         self.rejected_copies.remove(peer);
+        self.peers_of_original.remove(peer);
         self.unverified_forks.remove(peer);
         // Store the sightings now, because the peer may come back with a copy of its data directory. If the peer is the
         // leader, skip the write: it would delay the next promise, which stores the sightings too.
@@ -278,6 +298,34 @@ impl PeerEvidence {
 }
 
 impl Replica {
+    /// Stores that this member, a recognized copy, replaces its original by promising `view`.
+    pub(super) fn record_confirmation(&mut self, context: &mut StepContext, view: View) {
+        let Member { id: node, ref links, .. } = self.member;
+        let start = own_start(context, &self.member);
+        let own = Sighting { node, disk: links.directory_id(), start, promised: view, accepted: Index::ZERO };
+        context.journal.lineage_mut().record_sighting(own, |other| links.voting_disk(other.node) == Some(other.disk));
+    }
+
+    /// Whether this directory has ever been confirmed as a copy.
+    pub(super) fn is_confirmed_copy(&self, context: &StepContext) -> bool {
+        context.journal.identity().lineage.sighting(self.member.id, self.member.links.directory_id()).is_some()
+    }
+
+    /// Called for a `Hello` whose sighting contradicts this member's data directory.
+    pub(super) fn note_peer_of_original(&mut self, context: &StepContext, hello: &Hello) {
+        let is_copy = self.member.trust != Trust::Intact || self.is_confirmed_copy(context);
+        if is_copy && !self.member.is_disk_of_voter(hello.node, hello.directory_id) {
+            self.peer_evidence.peers_of_original.insert(hello.node);
+        }
+    }
+
+    /// Retires a copy if a message on a link that is not admitted shows that its original's cluster still serves.
+    pub(super) fn yield_to_cluster_of_original(&mut self, from: NodeId, message: &PeerMessage) {
+        if matches!(message, PeerMessage::Heartbeat { .. }) && self.peer_evidence.peers_of_original.contains(from) {
+            self.retire(Quarantine::OldCopy);
+        }
+    }
+
     /// Handles a `Hello` whose sighting contradicts this member's data directory. Retires the directory, or reports a
     /// loss if a torn record explains the difference.
     pub(super) fn handle_conflicting_sighting(

@@ -12,6 +12,10 @@
 //! snapshot. If that is impossible too, it installs the snapshot, but first has the driver set its files aside. Only
 //! committed entries can be compared: an entry that a member has merely accepted may be replaced without any fork.
 //!
+//! Copies that resume fork the log on purpose, and a voter that has missed that may be far ahead of them. It would win
+//! the next election before anybody fetched a snapshot. So in a cluster that has confirmed a copy, a member responds to
+//! the `Hello` of a peer that is ahead with its outline. That message precedes all its votes on the link.
+//!
 //! A member goes into quarantine if the only leader that it hears from is a voter on the other side. A side that has a
 //! leader continues. The quarantined member retires its data directory, because after a restart the other side may have
 //! compacted the evidence. A learner or a reader with a different log only loses its link.
@@ -22,17 +26,18 @@
 //!
 //! A committed prefix never changes. So without a fork no comparison fails, however late a message is.
 
-use super::PeerEvidence;
+use super::{PeerEvidence, confirmation::ROUND_GAP};
 use crate::{
     history::ConfigurationHistory,
     ids::{DataDirectoryId, NodeId, NodeSet},
     interface::{Ignored, NodeEvent},
     journal::SnapshotMeta,
     message::{PeerMessage, Prefix, Quarantine},
-    outline::LogComparison,
+    outline::{LogComparison, Outline},
     quorum::QuorumSystem,
     replica::{Replica, step_context::StepContext},
 };
+use alloc::boxed::Box;
 
 impl PeerEvidence {
     pub(crate) fn report_forks(&self, context: &mut StepContext) {
@@ -82,6 +87,22 @@ impl Replica {
         comparison
     }
 
+    /// Called for an accepted `Hello` with this `prefix`.
+    pub(super) fn offer_outline(&mut self, context: &mut StepContext, peer: NodeId, prefix: Prefix) {
+        let has_confirmed_copy =
+            self.member.promised().round_in_epoch() >= ROUND_GAP || self.is_confirmed_copy(context);
+        if has_confirmed_copy && prefix.index > self.member.commit_index() {
+            context.send_to(peer, PeerMessage::Outline(Box::new(self.member.log().history().outline.clone())));
+        }
+    }
+
+    pub(crate) fn outline_received(&mut self, context: &mut StepContext, from: NodeId, outline: &Outline) {
+        let log = self.member.log();
+        if log.history().outline.compare(outline) == LogComparison::Forked {
+            self.record_fork(context, from, self.member.links.linked_disk(from), log.prefix());
+        }
+    }
+
     /// Records that the log of `peer` contradicts `own_prefix`.
     #[cold]
     fn record_fork(
@@ -108,6 +129,7 @@ impl Replica {
     /// Drops a message from a peer on the other side of a fork. A heartbeat may send this member into quarantine.
     #[cold]
     pub(crate) fn receive_across_fork(&mut self, context: &mut StepContext, from: NodeId, message: &PeerMessage) {
+        self.yield_to_cluster_of_original(from, message);
         if let PeerMessage::Heartbeat { view, .. } = message {
             let has_no_other_leader =
                 self.member.followed_leader == Some(from) || self.election.is_leader_missing(&self.member, context.now);
@@ -124,6 +146,7 @@ impl Replica {
     /// Inspects a message on a link that is not admitted, to find out whether the other side of a fork has a leader.
     #[cold]
     pub(crate) fn observe_unverified(&mut self, context: &StepContext, from: NodeId, message: &PeerMessage) {
+        self.yield_to_cluster_of_original(from, message);
         match message {
             PeerMessage::Forked(Prefix { index, hash })
                 if self.peer_evidence.rejected_copies.contains(from)

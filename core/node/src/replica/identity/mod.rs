@@ -9,7 +9,8 @@
 //! A message may make its receiver retire its disk or exit only if it comes from an *accepted voter*: a member that
 //! counts in the quorums of the receiver's epoch, and whose `Hello` the receiver has accepted on this link. Anyone else
 //! may be a stray process, and one message of such a process must not cost the cluster its votes. That includes a
-//! learner, a reader, a removed member, and a peer that only claims the id of a voter.
+//! learner, a reader, a removed member, and a peer that only claims the id of a voter. There is one exception: a
+//! recognized copy [yields to a later leader](copies#confirmed-copies), because its own list of voters may be old.
 //!
 //! Call such a message a *verdict*. Ignoring the verdict of any other peer is safe, because it has the same effect as
 //! the loss of that message. Agreement never depends on a verdict arriving: a member that has evidence against a
@@ -51,6 +52,8 @@ pub(crate) struct PeerEvidence {
     rejected_copies: NodeSet,
     /// The peers in `rejected_copies` that have shown a different log.
     unverified_forks: NodeSet,
+    /// For a recognized copy: the peers that are not its voters, and have seen its original later.
+    peers_of_original: NodeSet,
     /// The members with a fork of either kind, until they are admitted again. This set outlives the link, because
     /// operators need to see it.
     pub(crate) known_forks: NodeSet,
@@ -79,6 +82,7 @@ impl PeerEvidence {
             forked_voters: NodeSet::EMPTY,
             rejected_copies: NodeSet::EMPTY,
             unverified_forks: NodeSet::EMPTY,
+            peers_of_original: NodeSet::EMPTY,
             known_forks: NodeSet::EMPTY,
         }
     }

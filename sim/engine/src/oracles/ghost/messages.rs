@@ -140,6 +140,7 @@ impl Ghost {
             | PeerMessage::DigestDiffers(_)
             | PeerMessage::CopyQuery(_)
             | PeerMessage::CopyReply(_)
+            | PeerMessage::Outline(_)
             | PeerMessage::Launched(_) => Ok(()),
         }
     }

@@ -69,7 +69,17 @@ pub(super) fn reason_to_reject(
     let cluster_level = context.journal.feature_level().max(member.log().history().feature_level());
     let level_min = cluster_level.max(feature_level::PREVIOUS_FEATURE_LEVEL);
     let requirements = (level_min, member.paxos.epoch(), context.now - member.options.heartbeat);
-    member.links.link_rejection(from, hello, requirements).or_else(|| check_sender_lineage(context, hello))
+    let is_replacement = is_confirmed_since_sighting(context, hello);
+    member
+        .links
+        .link_rejection(from, hello, requirements, is_replacement)
+        .or_else(|| check_sender_lineage(context, hello))
+}
+
+/// Whether the sender of `hello` has replaced the directory of which this member has a sighting.
+pub(super) fn is_confirmed_since_sighting(context: &StepContext, hello: &Hello) -> bool {
+    let sighting = context.journal.identity().lineage.sighting(hello.node, hello.directory_id);
+    sighting.is_some_and(|sighting| hello.lineage.has_replaced(sighting))
 }
 
 /// Checks the sender of `hello` against this member's sighting of it. Returns the reason if the sender is superseded or
@@ -215,10 +225,14 @@ impl Replica {
             self.member.links.mark_unverified(from);
             return self.member.links.rejection = Some((from, LinkRejection::Disk, context.now));
         }
+        let conflict = self.peer_evidence.check_own_lineage(context, &self.member, hello);
+        if conflict.is_some() {
+            self.note_peer_of_original(context, hello);
+        }
         if self.detect_fork(context, from, Some(hello.directory_id), hello.prefix) {
             return;
         }
-        if let Some(reason) = self.peer_evidence.check_own_lineage(context, &self.member, hello) {
+        if let Some(reason) = conflict {
             return self.handle_conflicting_sighting(context, hello, reason);
         }
         self.peer_evidence.known_forks.remove(from);
@@ -248,6 +262,7 @@ impl Replica {
         if is_newly_bound && let Some(startup_options) = &self.member.options.startup_options {
             context.send_to(from, PeerMessage::Launched(startup_options.clone()));
         }
+        self.offer_outline(context, from, hello.prefix);
         self.query_voters(context, NodeSet::only(from));
     }
 

@@ -373,11 +373,13 @@ impl Links {
     ///
     /// `level_min` is the feature level that a peer must support, and `epoch` the current epoch. Another disk may take
     /// over a member's link only if the voting disk has been disconnected since `absent_since` or earlier.
+    /// `is_replacement` says that the sender is a confirmed copy, whose original may have had later incarnations.
     pub(super) fn link_rejection(
         &self,
         from: NodeId,
         hello: &Hello,
         (level_min, epoch, absent_since): (u32, Epoch, Time),
+        is_replacement: bool,
     ) -> Option<LinkRejection> {
         let peer = self.peer(from);
         if hello.feature_levels.0 > self.feature_level || hello.feature_levels.1 < level_min {
@@ -392,7 +394,8 @@ impl Links {
             && hello.binary.as_ref().is_some_and(|binary| binary.version < self.version)
         {
             Some(LinkRejection::Outdated(self.version))
-        } else if peer.incarnations.get(&hello.directory_id).is_some_and(|known| hello.incarnation < known.incarnation)
+        } else if !is_replacement
+            && peer.incarnations.get(&hello.directory_id).is_some_and(|known| hello.incarnation < known.incarnation)
         {
             Some(LinkRejection::Incarnation)
         } else if self.is_learner(from, hello) {

@@ -60,7 +60,7 @@ fn links() -> Links {
 /// Why n0 rejects `hello`, if it does. The lowest accepted feature level is 2. Another disk may take the link only if
 /// the voter's link has been down since time 10 or earlier.
 fn rejection(links: &Links, hello: &Hello) -> Option<LinkRejection> {
-    links.link_rejection(N1, hello, (2, Epoch::ZERO, Time(10)))
+    links.link_rejection(N1, hello, (2, Epoch::ZERO, Time(10)), false)
 }
 
 #[test]
