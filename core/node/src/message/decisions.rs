@@ -28,7 +28,7 @@ impl Decisions {
     pub(crate) const OVERRULINGS_MAX: usize = 8;
     pub(crate) const REMOVED_DISKS_MAX: usize = 16;
     /// The highest valid floor. JSON parsers cannot represent larger integers exactly.
-    pub(crate) const FLOOR_MAX: Revision = Revision(1 << 53);
+    pub const FLOOR_MAX: Revision = Revision(1 << 53);
 
     pub(super) fn are_valid(&self) -> bool {
         self.overrulings.len() <= Self::OVERRULINGS_MAX

@@ -19,14 +19,16 @@ use std::{
 const MARKER: &str = "marker";
 /// Records that an operator has accepted the copy. It is a marker too, so it means nothing in a further copy.
 const ACCEPTED: &str = "marker.accepted";
+const MARKER_BYTES_MAX: u64 = 64;
 
 impl DirectoryHandle {
     /// Whether the marker `name` is that of a copy. `None` if it does not exist.
     fn check_marker(&self, name: &str) -> Option<bool> {
         let read = || {
-            let mut file = self.named_file(name, OFlags::RDONLY)?;
+            // Opening a named pipe would block.
+            let file = self.named_file(name, OFlags::RDONLY | OFlags::NONBLOCK)?;
             let mut content = Vec::new();
-            file.read_to_end(&mut content)?;
+            (&file).take(MARKER_BYTES_MAX).read_to_end(&mut content)?;
             Ok(is_marker_of_copy(&content, birth_time(&file)))
         };
         match retry_on_shortage(read) {

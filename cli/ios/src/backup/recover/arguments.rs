@@ -6,7 +6,7 @@ use crate::{
     options::selection::select_members,
 };
 use clap::{Args, Subcommand};
-use iosdb_core::{Addresses, ClusterId, NodeId, NodeSet};
+use iosdb_core::{Addresses, ClusterId, NodeId, NodeSet, message::Decisions};
 use std::{collections::BTreeMap, path::PathBuf};
 
 #[derive(Subcommand, Clone, Debug)]
@@ -41,7 +41,7 @@ pub enum Recover {
         abandon: Option<ClusterId>,
         /// The highest revision that the abandoned cluster has reported, so that this cluster continues above it.
         /// Needed only if that revision has 16 digits, or if the takeover ran on a machine whose clock was ahead
-        #[arg(long, requires = "abandon")]
+        #[arg(long, requires = "abandon", value_parser = clap::value_parser!(u64).range(..Decisions::FLOOR_MAX.0))]
         revision: Option<u64>,
         /// With --abandon: continue even if the clock of this machine precedes the member's last write
         #[arg(long, requires = "abandon")]

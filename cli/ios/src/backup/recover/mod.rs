@@ -73,6 +73,11 @@ fn is_json(global: &Global) -> bool {
 }
 
 fn accept(global: &Global, path: &Path) -> Result<Exit, CommandError> {
+    if Directory::peek_identity(path).is_some_and(|identity| identity.incarnation.is_retired()) {
+        let message = "this data directory is in quarantine, because another member has newer data. It can never vote \
+            again. Run `ios doctor` to see how to continue";
+        return Err(CommandError::new(Exit::Usage, message));
+    }
     let is_accepted = Directory::accept_copy(path).map_err(|error| CommandError::server(error.into()))?;
     if is_accepted {
         print_notice(
