@@ -203,6 +203,8 @@ impl Gate {
 
     /// Raises the floor after a handshake of `sender`. Only the leader can act on it, and learns of it in a handshake.
     fn raise_floor(&mut self, node: &impl NodeState, sender: &Handshake, floor: Revision) {
+        // A cluster that is still serving raises the floor again and again, which must not delay its own end.
+        self.observe_acceptance(node);
         let status = node.status();
         if floor > self.metadata.decisions.revision_floor.max(status.revision) && node.can_raise_revision() {
             let knows_floor = |id| id == node.id() || sender.cluster == status.cluster && id == sender.node;

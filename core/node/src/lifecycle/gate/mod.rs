@@ -213,7 +213,7 @@ impl Gate {
 
     fn observe_decisions(&mut self, node: &impl NodeState, now: UnixTime) {
         let revision = node.status().revision;
-        let Metadata { decisions, defeat, quarantine, .. } = &mut self.metadata;
+        let Metadata { defeat, quarantine, .. } = &mut self.metadata;
         if let (Some(Quarantine::TakenOver(winner)), Some(defeat)) = (quarantine, defeat) {
             defeat.contends_until.take_if(|until| now >= *until);
             // Version 1.0.0-rc.3 has stored only the revision at the first contact.
@@ -221,6 +221,13 @@ impl Gate {
                 defeat.revision = revision_above(winner.revision.max(revision), now);
             }
         }
+        self.observe_acceptance(node);
+    }
+
+    /// A quorum has accepted the overrulings once it has raised the revision.
+    fn observe_acceptance(&mut self, node: &impl NodeState) {
+        let revision = node.status().revision;
+        let decisions = &mut self.metadata.decisions;
         if decisions.has_pending_overruling()
             && has_leader(node)
             && (revision >= floor_for_revision(decisions.revision_floor, revision) || !node.can_raise_revision())
