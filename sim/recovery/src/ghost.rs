@@ -72,8 +72,14 @@ pub struct Overruling {
 pub enum Origin {
     /// A bootstrap without data, which begins a family.
     Empty,
-    /// A clone, or a restore at other addresses. It begins a family too.
-    Drill,
+    /// It begins a family too.
+    Clone,
+    /// A restore of a backup of `source` at other addresses. It begins a family too.
+    Drill {
+        source: ClusterNumber,
+    },
+    /// A drill that its source has called at the address of a voter. It may then join the family of that cluster.
+    UnlistedRestore,
     Takeover {
         parent: ClusterNumber,
         survivor: DiskId,
@@ -108,10 +114,17 @@ impl Ghost {
         self.origins[usize::from(cluster.0)]
     }
 
+    /// Records that a member of `caller` has dialed one of its voters, and has reached a member of `cluster`.
+    pub fn record_call_as_voter(&mut self, caller: ClusterNumber, cluster: ClusterNumber) {
+        if self.origin(cluster) == (Origin::Drill { source: caller }) {
+            self.origins[usize::from(cluster.0)] = Origin::UnlistedRestore;
+        }
+    }
+
     /// `cluster` and the clusters that it has replaced, newest first.
     pub fn lineage(&self, cluster: ClusterNumber) -> impl Iterator<Item = ClusterNumber> {
         std::iter::successors(Some(cluster), |cluster| match self.origin(*cluster) {
-            Origin::Empty | Origin::Drill => None,
+            Origin::Empty | Origin::Clone | Origin::Drill { .. } | Origin::UnlistedRestore => None,
             Origin::Takeover { parent, .. } | Origin::Restore { parent } => Some(parent),
         })
     }

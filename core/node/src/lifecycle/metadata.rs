@@ -80,6 +80,10 @@ pub struct Metadata {
     /// Until the bootstrap of a restored cluster: the ancestors that it will have. Before that, it stops nobody.
     #[serde(skip)]
     pub restored_from: Vec<ClusterId>,
+    /// `restored_from` and `former_peers` of a cluster that was restored at other addresses than those in its backup.
+    /// They are not used unless the backup's cluster turns out to have a voter here.
+    #[serde(skip)]
+    pub possible_origin: Option<(Vec<ClusterId>, Vec<PeerAddress>)>,
     /// The addresses and the roles of the members that were removed most recently, oldest first.
     #[serde(skip)]
     pub removed_members: Vec<(Addresses, ConfiguredRole)>,
@@ -120,6 +124,7 @@ impl Metadata {
             tagged::encode(11, &self.decisions),
             tagged::encode(12, &self.defeat),
             tagged::encode(13, &self.restored_from),
+            tagged::encode(14, &self.possible_origin),
         ];
         let body = postcard::to_vec(&(self, tagged_fields.as_slice())).expect("plain values encode");
         [&crc32fast::hash(&body).to_le_bytes()[..], &body].concat()
@@ -152,6 +157,7 @@ impl Metadata {
                 11 => tagged::decode(bytes, &mut metadata.decisions),
                 12 => tagged::decode(bytes, &mut metadata.defeat),
                 13 => tagged::decode(bytes, &mut metadata.restored_from),
+                14 => tagged::decode(bytes, &mut metadata.possible_origin),
                 _ => true,
             };
             if !is_valid {
@@ -391,6 +397,7 @@ mod tests {
             decisions: Decisions { overrulings, removed_disks: Vec::new(), revision_floor: Revision(6) },
             defeat: Some(Defeat { reason: None, bar, revision: Revision(4), contends_until: Some(UnixTime(8)) }),
             restored_from: vec![ClusterId(9)],
+            possible_origin: Some((vec![ClusterId(10)], Vec::new())),
             removed_members: vec![(Addresses::default(), ConfiguredRole::Reader)],
             addresses_before_move: Some(Addresses::default()),
             ..Metadata::default()

@@ -3,6 +3,10 @@
 //! It does if one of its members has an address of that cluster. It then becomes a successor, like the result of a
 //! takeover. At other addresses it is a drill or a new installation, and never contacts or stops the original.
 //!
+//! The addresses in a backup may be outdated, or spelled differently. So a cluster that was restored at other addresses
+//! still knows its origin, and notices if that cluster calls it as one of its voters. It then becomes a successor after
+//! all, unless the caller has a leader. In that case it yields, so a drill cannot stop a cluster that serves.
+//!
 //! A takeover is rejected while the old cluster has a leader. A restore cannot be, because its tools work offline, and
 //! operators may switch one machine at a time. So each member checks at its start instead. The check counts only if all
 //! other restored members respond, which is the case for the member that starts last.
@@ -14,12 +18,13 @@ use super::{
 };
 use crate::{
     configuration::address::Addresses,
-    ids::{ClusterId, DataDirectoryId, NodeId},
+    ids::{ClusterId, DataDirectoryId, NodeId, Revision},
     message::{Ancestry, Defeat, DefeatReason, Handshake, MemberState, PeerAddress, Stage},
     service::origin::BackupOrigin,
     time::unix_time::UnixTime,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
+use core::mem::take;
 
 impl Metadata {
     /// Completes the metadata of a disk that is restored from a backup.
@@ -32,21 +37,23 @@ impl Metadata {
         self
     }
 
-    /// Forgets the backup's cluster unless the restored `members` have one of its addresses. Returns the addresses to
-    /// query, if a member of that cluster may still be running.
+    /// Sets the backup's cluster aside unless the restored `members` have one of its addresses. Returns the addresses
+    /// to query, if a member of that cluster may still be running.
     pub(super) fn prepare_restore_in_place(
         &mut self,
         own_id: NodeId,
         members: &BTreeMap<NodeId, Addresses>,
     ) -> Option<Vec<Probe>> {
         let is_reused = |peer: &PeerAddress| members.values().any(|member| member.has_peer_address(&peer.address));
-        if !self.former_peers.iter().any(is_reused) {
-            self.restored_from.clear();
-            self.former_peers.clear();
-        }
         // A backup does not say whether its cluster has used TLS, so it is dialed like this one.
         let is_https = members.get(&own_id).and_then(PeerAddress::of).and_then(|own| own.is_https);
         self.former_peers.iter_mut().for_each(|peer| peer.is_https = is_https);
+        if !self.former_peers.iter().any(is_reused) {
+            let origin = (take(&mut self.restored_from), take(&mut self.former_peers));
+            if !origin.0.is_empty() {
+                self.possible_origin = Some(origin);
+            }
+        }
 
         let left_behind = Vec::from_iter(self.former_peers.iter().filter(|peer| !is_reused(peer)).cloned());
         if left_behind.is_empty() || self.quarantine.is_some() {
@@ -92,6 +99,29 @@ impl Metadata {
             let reason = Some(DefeatReason::ServedAtRestore);
             let defeat = Defeat { reason, bar, revision: revision_above(winner.revision, now), contends_until: None };
             self.yield_to(winner.without_details(), defeat);
+        }
+    }
+
+    /// Whether `caller` belongs to the cluster of the backup, and expects one of its voters at this member's address.
+    pub(super) fn is_in_place_of_voter(&self, caller: &Handshake) -> bool {
+        let origin = self.possible_origin.as_ref().and_then(|(clusters, _)| clusters.first().copied());
+        let expects_voter = caller.expected.as_ref().is_some_and(|(_, disk, _)| *disk != DataDirectoryId(0));
+        origin.is_some() && origin == caller.cluster && expects_voter
+    }
+
+    /// The defeat by such a caller, if it serves and no operator has decided against its cluster.
+    pub(super) fn defeat_by_origin(&self, caller: &Handshake, revision: Revision, now: UnixTime) -> Option<Defeat> {
+        let bar = self.claim(None).against(Descent::of(caller), Stage::Resumed);
+        let revision = revision_above(caller.revision.max(revision), now);
+        let defeat = Defeat { reason: Some(DefeatReason::ServedAtRestore), bar, revision, contends_until: None };
+        (caller.leader.is_some() && bar.round == 0).then_some(defeat)
+    }
+
+    /// Makes a cluster that was restored at other addresses a successor after all.
+    pub(super) fn adopt_origin(&mut self, cluster: Option<ClusterId>) {
+        if let Some((clusters, peers)) = self.possible_origin.take() {
+            (self.restored_from, self.former_peers) = (clusters, peers);
+            self.complete_restore(cluster);
         }
     }
 

@@ -380,3 +380,47 @@ fn the_token_and_the_ancestors_of_a_handshake_are_bounded() {
     };
     assert_eq!([(512, 8), (513, 8), (512, 9)].map(is_valid), [true, false, false]);
 }
+
+/// A cluster that was restored at an address which its backup does not list, and a call of the backup's cluster.
+fn restored_elsewhere() -> (RamCluster<Store>, IncomingHandshake) {
+    let (cluster, mut incoming) = cluster_and_handshake(1);
+    incoming.metadata.founded_at = None;
+    incoming.metadata.possible_origin = Some((vec![ClusterId(7), ClusterId(6)], vec![peer_address("old:1")]));
+    (cluster, incoming)
+}
+
+fn is_successor_after(gate: &mut Gate, cluster: &RamCluster<Store>, incoming: &IncomingHandshake) -> bool {
+    receive(gate, cluster, incoming);
+    gate.respond(cluster.node(N0).unwrap(), &incoming.other).ancestry.descends_from(Some(ClusterId(7)))
+}
+
+#[test]
+fn a_restored_cluster_becomes_a_successor_when_it_is_called_as_a_voter() {
+    let (cluster, incoming) = restored_elsewhere();
+    assert!(is_successor_after(&mut Gate::new(incoming.metadata.clone()), &cluster, &incoming));
+    let changes: [Change; 4] = [
+        ("the address of a learner", |incoming| incoming.other.expected = None),
+        ("a former address", |incoming| incoming.other.expected.as_mut().unwrap().1 = DataDirectoryId(0)),
+        ("an ancestor of the backup's cluster", |incoming| incoming.other.cluster = Some(ClusterId(6))),
+        ("no certificate", |incoming| incoming.is_certified = false),
+    ];
+    for (name, change) in changes {
+        let mut incoming = incoming.clone();
+        change(&mut incoming);
+        let mut gate = Gate::new(incoming.metadata.clone());
+        assert!(!is_successor_after(&mut gate, &cluster, &incoming), "{name}");
+        assert!(gate.probes(cluster.node(N0).unwrap()).is_empty(), "{name}");
+    }
+}
+
+#[test]
+fn a_drill_at_the_address_of_a_voter_yields_to_a_leader_until_it_is_resumed() {
+    let (cluster, mut incoming) = restored_elsewhere();
+    incoming.other.leader = Some(N1);
+    let mut gate = Gate::new(incoming.metadata.clone());
+    assert!(!is_successor_after(&mut gate, &cluster, &incoming));
+    assert_eq!(gate.metadata.winner().unwrap().1.reason, Some(DefeatReason::ServedAtRestore));
+    gate.metadata.resume();
+    assert!(is_successor_after(&mut gate, &cluster, &incoming));
+    assert_eq!(gate.metadata.quarantine, None);
+}

@@ -80,6 +80,11 @@ impl World {
 
     /// Returns whether both gates admit the connection.
     fn connect(&mut self, rules: &mut Rules, dialer: MachineId, dial: Dial, duration: Duration) -> bool {
+        if let Some((caller, cluster)) = self.cluster_at(dialer).zip(self.cluster_at(dial.address))
+            && self.directory(dialer).log.addresses().contains(dial.address)
+        {
+            self.ghost.record_call_as_voter(caller, cluster);
+        }
         let exchange = rules.connect(self.member(dialer), dial, self.member(dial.address), duration);
         self.store_after_handshake(rules, dialer, exchange.dialer, dial.address);
         self.store_after_handshake(rules, dial.address, exchange.acceptor, dialer);

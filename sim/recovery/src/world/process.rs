@@ -71,7 +71,7 @@ impl World {
                     }
                 }
                 StartStep::Clone(metadata) => {
-                    self.install_from_survivor(machine, metadata, Origin::Drill);
+                    self.install_from_survivor(machine, metadata, Origin::Clone);
                     context.violations.extend(violation_if_forced);
                 }
                 StartStep::Store(metadata) => self.data_mut(machine).directory.metadata = metadata,
@@ -122,7 +122,8 @@ impl World {
         let origin = if is_restored {
             self.ghost.copy(Place::Backup, Place::Directory(machine), |_| true);
             let is_elsewhere = listed.intersection(self.backup.addresses).is_empty();
-            if is_elsewhere { Origin::Drill } else { Origin::Restore { parent: self.backup.cluster } }
+            let cluster = self.backup.cluster;
+            if is_elsewhere { Origin::Drill { source: cluster } } else { Origin::Restore { parent: cluster } }
         } else {
             Origin::Empty
         };

@@ -75,8 +75,13 @@ impl World {
             && !self.ghost.has_writes_beyond(second, first)
     }
 
-    /// Whether `witness` is a voter that has seen activity of the disk on `machine` which that directory lacks.
+    /// Whether `witness` is a voter that has seen activity of the disk on `machine` which that directory lacks. A
+    /// copy that has resumed has replaced what the witness saw before, unless that was in a later epoch.
     fn exposes(&self, witness: MachineId, machine: MachineId) -> bool {
+        let (own, seen) = (&self.directory(machine).log, &self.directory(witness).log);
+        if own.resumed_in > seen.resumed_in && own.epoch >= seen.epoch {
+            return false;
+        }
         let activity = Fact::Activity(self.directory(machine).disk);
         self.directory(witness).votes() && self.ghost.facts_beyond(witness, machine).any(|fact| fact == activity)
     }

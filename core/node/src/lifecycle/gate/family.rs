@@ -7,7 +7,8 @@
 //! - The address is that of a member of this cluster, of a learner that has joined it, or of a member of a cluster that
 //!   this one has replaced. So a rehearsal at other addresses, and a removed member, stop nobody.
 //!
-//! The only exception is [`Gate::hear_from_removed_survivor`], which cannot stop a member.
+//! There are two exceptions. [`Gate::hear_from_removed_survivor`] cannot stop a member, and
+//! [`Gate::is_called_by_origin`] concerns only a restored cluster that has taken a voter's address without knowing.
 
 use super::{Contact, Gate};
 use crate::{
@@ -79,6 +80,13 @@ impl Gate {
             && contact.verified_address().is_some_and(is_known)
     }
 
+    /// Whether this member was restored at the address of a voter that its backup lists elsewhere.
+    fn is_called_by_origin(&self, node: &impl NodeState, contact: Contact<'_>) -> bool {
+        node.status().cluster.is_some()
+            && self.metadata.is_in_place_of_voter(contact.other)
+            && (contact.certifies)(contact.other.address())
+    }
+
     /// The cluster to which this member must yield after this handshake, and why.
     pub(super) fn find_winner(
         &self,
@@ -88,6 +96,9 @@ impl Gate {
     ) -> Option<(Handshake, Defeat)> {
         let (winner, defeat) = match self.is_relative(node, contact) {
             true => (contact.other, self.defeat_by(node, now, contact)?),
+            false if self.is_called_by_origin(node, contact) => {
+                (contact.other, self.metadata.defeat_by_origin(contact.other, node.status().revision, now)?)
+            }
             false => self.reported_defeat(node, contact)?,
         };
         let contends = defeat.reason == Some(DefeatReason::Tie) && has_quorum(node);
@@ -150,6 +161,9 @@ impl Gate {
     /// Records what the handshake of another cluster shows, apart from a new defeat.
     pub(super) fn learn_from_other_cluster(&mut self, node: &impl NodeState, now: UnixTime, contact: Contact<'_>) {
         let other = contact.other;
+        if self.metadata.quarantine.is_none() && self.is_called_by_origin(node, contact) {
+            self.metadata.adopt_origin(node.status().cluster);
+        }
         if !self.is_relative(node, contact) {
             return self.hear_from_removed_survivor(node, now, contact);
         }
