@@ -31,7 +31,14 @@ impl<S: Service> Node<S> {
     /// Tells the replica which batch it must propose before any client request, or that none is needed any more.
     #[cold]
     pub(super) fn enforce_revision_floor(&mut self, floor: Revision) {
-        let floor = floor_for_revision(floor, self.machine.revision());
+        let mut floor = floor_for_revision(floor, self.machine.revision());
+        // Copies may have skipped past the floor. That keeps the history, which the other cluster does not share.
+        let service = self.machine.service();
+        if service.skipped_revisions().is_some_and(|skipped| {
+            (skipped.start..=skipped.end).contains(&floor) && service.oldest_revision() < skipped.end
+        }) {
+            floor = self.machine.revision().next();
+        }
         let unix_ns = self.time_for_revision();
         let target = unix_ns.and_then(|unix_ns| first_number_from_clock(floor.0, unix_ns)).map_or(floor, Revision);
         let requests =
