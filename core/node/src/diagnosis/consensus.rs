@@ -70,6 +70,7 @@ pub(super) fn is_bootstrap_disputed(observations: &Observations<'_>) -> bool {
     let is_disputed = |report: &Report| {
         report.rejection.is_some()
             || !report.foreign_members.is_empty()
+            || report.quarantine == Some(Quarantine::OldCopy)
             || observations.statuses().any(|other| other.members != report.status.members)
     };
     observations.statuses().all(|status| status.view == View::ZERO) && observations.reports().any(is_disputed)
