@@ -131,7 +131,12 @@ impl World {
     pub(super) fn observe_opened_copy(&mut self, machine_id: NodeId) {
         let Some(node) = self.node_at(machine_id).filter(|node| node.is_unresolved_copy()) else { return };
         let member = node.status().cluster.map(|cluster| (cluster, node.id()));
+        let is_quorum = node.configuration().quorums().has_phase2_quorum(NodeSet::only(node.id()));
         self.fleet.ground_truth.copies.recognized.extend(member);
+        // Such a copy can only resume. Its start may already choose a batch, by syncing one that the original has lost.
+        if let Some((cluster, _)) = member.filter(|(cluster, _)| is_quorum && self.has_copy(Some(*cluster))) {
+            self.dismiss_ghost(cluster);
+        }
         if self.directory(machine_id).is_copy_accepted {
             self.feed_input(machine_id, Input::AcceptCopy);
         }
