@@ -99,6 +99,11 @@ fn an_accepted_copy_skips_revisions_and_the_lost_writes_stay_on_the_member_that_
     assert!(put(&cluster, "3") > lost_revision);
     cluster.start_member(0);
     cluster.await_role(0, ReportedRole::Quarantined);
+    eventually("the quarantine is stored, so that accepting n0 is an error", || {
+        let mut command = cluster.command(&["recover", "accept", "n0"]);
+        let (code, text) = exit_code_and_output(command.current_dir(cluster.root.path()));
+        code == 2 && text.contains("can never vote")
+    });
     cluster.kill(0);
     assert_exit_and_output(&cluster, "recover seal n0", 0, "is sealed");
     assert_exit_and_output(&cluster, "recover build n0 --to side.ios --accept-loss", 0, "one side of a fork");
@@ -264,26 +269,6 @@ fn outvoted_branch_of_a_forked_log_stays_quarantined_and_can_be_exported() {
     assert_exit_and_output(&cluster, "recover build n0 --to side.ios --accept-loss", 0, "one side of a fork");
     assert_exit_and_output(&cluster, "export --archive side.ios", 0, "alice");
     assert_eq!(cluster.ios(&["get", "a"]), "bob\n");
-}
-
-#[test]
-fn a_copy_that_is_known_to_be_old_cannot_be_accepted() {
-    let mut cluster = Cluster::start(3, "");
-    let copy = copy_data_directory(&mut cluster, 2);
-    cluster.kill(2);
-    cluster.start_member(2);
-    cluster.await_role(2, ReportedRole::Follower);
-    cluster.kill(2);
-    cluster.start_member(2);
-    cluster.await_role(2, ReportedRole::Follower);
-    cluster.kill(2);
-    roll_back(&cluster, 2, copy);
-    cluster.start_member(2);
-    cluster.await_role(2, ReportedRole::Quarantined);
-    eventually("the quarantine is stored", || {
-        let mut command = cluster.command(&["recover", "accept", "n2"]);
-        exit_code_and_output(command.current_dir(cluster.root.path())).1.contains("can never vote")
-    });
 }
 
 #[test]
