@@ -100,15 +100,7 @@ impl Ghost {
             }
             PeerMessage::HighWaterAsk { nonce, .. } => self.check_request_number(node, *nonce),
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
-                let request = &mut self.members[usize::from(node.0)].volatile.index_request;
-                // A retransmitted request keeps the index of its first transmission.
-                if request.is_none_or(|(last, _)| last != *nonce) {
-                    *request = Some((*nonce, self.highest_executed));
-                }
-                if *promised > View::ZERO && *promised >= self.promised(node) {
-                    let event = self.event_count;
-                    self.member(node).heartbeat_acks.insert(*promised, event);
-                }
+                self.record_index_request(node, *nonce, *promised);
                 self.check_request_number(node, *nonce)
             }
             PeerMessage::ForwardChange(request) => self.check_request_number(node, request.nonce),
@@ -142,6 +134,18 @@ impl Ghost {
             | PeerMessage::CopyReply(_)
             | PeerMessage::Outline(_)
             | PeerMessage::Launched(_) => Ok(()),
+        }
+    }
+
+    fn record_index_request(&mut self, node: NodeId, nonce: (Incarnation, u64), promised: View) {
+        let request = &mut self.members[usize::from(node.0)].volatile.index_request;
+        // A retransmitted request keeps the index of its first transmission.
+        if request.is_none_or(|(last, _)| last != nonce) {
+            *request = Some((nonce, self.highest_executed));
+        }
+        if promised > View::ZERO && promised >= self.promised(node) {
+            let event = self.event_count;
+            self.member(node).heartbeat_acks.insert(promised, event);
         }
     }
 
