@@ -121,6 +121,11 @@ impl Ghost {
         }
     }
 
+    /// Whether `cluster` is an [`Origin::UnlistedRestore`], or descends from one.
+    pub fn may_have_joined_family(&self, cluster: ClusterNumber) -> bool {
+        self.lineage(cluster).any(|known| self.origin(known) == Origin::UnlistedRestore)
+    }
+
     /// `cluster` and the clusters that it has replaced, newest first.
     pub fn lineage(&self, cluster: ClusterNumber) -> impl Iterator<Item = ClusterNumber> {
         std::iter::successors(Some(cluster), |cluster| match self.origin(*cluster) {

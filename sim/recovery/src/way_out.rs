@@ -78,8 +78,8 @@ fn endpoints(world: &World) -> MachineSet {
         running.iter().map(|machine| world.directory(machine).log.addresses()).fold(initial, MachineSet::union);
     let first = world.ghost.clusters().next().expect("the initial cluster has served");
     let is_related =
-        |machine| world.cluster_at(machine).is_some_and(|cluster| world.ghost.is_same_family(cluster, first));
-    listed.union(world.all.filter(is_related))
+        |cluster| world.ghost.is_same_family(cluster, first) || world.ghost.may_have_joined_family(cluster);
+    listed.union(world.all.filter(|machine| world.cluster_at(machine).is_some_and(is_related)))
 }
 
 /// What it violates if the operator has to give up in this state. `None` if a cluster serves the clients, and no other

@@ -259,8 +259,8 @@ pub fn judge_stop(world: &World, machine: MachineId, peer: MachineId, by: Cluste
         // A member that has lost its disk may begin an empty cluster in place of the real one. That one has to yield.
         let is_older_family = world.ghost.lineage(by).any(|cluster| cluster < own.cluster);
         let is_mistake = world.ghost.origin(own.cluster) == Origin::Empty && is_older_family;
-        let mut clusters = world.ghost.lineage(by).chain(world.ghost.lineage(own.cluster));
-        let may_have_joined_family = clusters.any(|cluster| world.ghost.origin(cluster) == Origin::UnlistedRestore);
+        let may_have_joined_family =
+            [by, own.cluster].into_iter().any(|cluster| world.ghost.may_have_joined_family(cluster));
         return (!is_mistake && !may_have_joined_family).then_some(Violation::StoppedByOtherFamily);
     }
     if world.cluster_at(peer) != Some(by) {
