@@ -78,8 +78,9 @@ impl World {
     /// Whether `witness` is a voter that has seen activity of the disk on `machine` which that directory lacks. A
     /// copy that has resumed has replaced what the witness saw before, unless that was in a later epoch.
     fn exposes(&self, witness: MachineId, machine: MachineId) -> bool {
-        let (own, seen) = (&self.directory(machine).log, &self.directory(witness).log);
-        if own.resumed_in > seen.resumed_in && own.epoch >= seen.epoch {
+        let log = &self.directory(machine).log;
+        let witness_log = &self.directory(witness).log;
+        if log.resumed_in > witness_log.resumed_in && log.epoch >= witness_log.epoch {
             return false;
         }
         let activity = Fact::Activity(self.directory(machine).disk);
