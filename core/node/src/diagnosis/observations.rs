@@ -144,6 +144,8 @@ fn newest_in<'a>(reports: impl Iterator<Item = &'a Report>) -> Option<&'a Report
 /// its own, and other members in quarantine do not count. If that cluster has a leader, it wins whatever its size. In a
 /// tie, a cluster with a leader wins. Among clusters without one, the highest revision wins, because a successor's
 /// revisions are above those of the cluster that it has replaced. Otherwise the one that appears first wins.
+///
+/// The remains of a replaced cluster always lose. They cannot serve, and its successor would refuse their takeover.
 fn main_cluster<'a>(reports: impl Iterator<Item = &'a Report> + Clone) -> Option<ClusterId> {
     let active = reports.clone().filter(|report| report.status.role != ReportedRole::Quarantined);
     let counts_for = |report: &Report| match &report.quarantine {
@@ -156,10 +158,21 @@ fn main_cluster<'a>(reports: impl Iterator<Item = &'a Report> + Clone) -> Option
         let has_leader = leader_of(active.clone(), *cluster).is_some();
         let has_taken_over = members.clone().any(|report| report.quarantine.is_some());
         let revision = members.clone().map(|report| report.status.revision).max().filter(|_| !has_leader);
-        (has_leader && has_taken_over, members.count(), has_leader, revision)
+        let is_replaced = active.clone().any(|report| report.ancestors.contains(cluster));
+        let own = active.clone().filter(|report| report.status.cluster == Some(*cluster));
+        let may_serve = own.clone().any(|report| report.status.leader.is_some()) || has_quorum(own);
+        (may_serve || !is_replaced, has_leader && has_taken_over, members.count(), has_leader, revision)
     };
     let clusters: Vec<ClusterId> = active.clone().filter_map(|report| report.status.cluster).collect();
     clusters.into_iter().rev().max_by_key(rank)
+}
+
+/// Whether the members that have sent `reports`, which are all from one cluster, can elect a leader.
+fn has_quorum<'a>(reports: impl Iterator<Item = &'a Report> + Clone) -> bool {
+    let voters = reports.clone().filter(|report| takes_part(&report.status) && report.forks.is_empty());
+    let voters = voters.map(|report| report.status.node).collect();
+    let spec = newest_in(reports).and_then(|report| report.spec.clone());
+    spec.and_then(|spec| Configuration::new(spec).ok()).is_some_and(|known| known.quorums().has_both_quorums(voters))
 }
 
 /// The most common of `values`. In a tie, the first one wins.
@@ -211,11 +224,7 @@ impl<'a> Observations<'a> {
 
     /// Whether the members of `cluster` that respond can elect a leader, as they do shortly after a restart.
     pub(super) fn has_quorum_in(&self, cluster: Option<ClusterId>) -> bool {
-        let voters = self.reports_in(cluster).filter(|report| takes_part(&report.status) && report.forks.is_empty());
-        let voters = voters.map(|report| report.status.node).collect();
-        let spec = self.newest_report_in(cluster).and_then(|report| report.spec.clone());
-        spec.and_then(|spec| Configuration::new(spec).ok())
-            .is_some_and(|known| known.quorums().has_both_quorums(voters))
+        has_quorum(self.reports_in(cluster))
     }
 
     /// Whether some member is in contact with a leader. If so, a quorum is running, because a leader without a quorum
