@@ -14,6 +14,7 @@ pub enum Tier {
 }
 
 const CI_SEARCHES: &[Bounds] = &[
+    Bounds { topic: Topic::Everything, members: 1, spares: 1, depth: 4 },
     Bounds { topic: Topic::Everything, members: 2, spares: 0, depth: 5 },
     Bounds { topic: Topic::Everything, members: 3, spares: 1, depth: 3 },
     Bounds { topic: Topic::Takeovers, members: 3, spares: 0, depth: 6 },
@@ -24,6 +25,7 @@ const CI_SEARCHES: &[Bounds] = &[
 
 /// Each search of CI is contained in one of these.
 const NIGHTLY_SEARCHES: &[Bounds] = &[
+    Bounds { topic: Topic::Everything, members: 1, spares: 1, depth: 4 },
     Bounds { topic: Topic::Everything, members: 2, spares: 0, depth: 5 },
     Bounds { topic: Topic::Everything, members: 3, spares: 1, depth: 4 },
     Bounds { topic: Topic::Takeovers, members: 2, spares: 1, depth: 8 },
@@ -39,6 +41,7 @@ const NIGHTLY_SEARCHES: &[Bounds] = &[
 const LIMITS: &[Violation] = &[
     Violation::CopiesBothServe,
     Violation::TakeoverMissesUnseenSuccessor,
+    Violation::TakeoverMissesUnseenCopy,
     Violation::RevisionsFallBelowUnseenCopy,
     Violation::RevisionsFallBelowUnseenCluster,
     Violation::LeftoverFlagActsOnOtherDirectory,

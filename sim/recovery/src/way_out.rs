@@ -70,15 +70,18 @@ fn repaired(rules: &mut Rules, world: &World) -> World {
 }
 
 /// The machines that the clients and the operator use: the initial ones, and those that their members list. Spare
-/// machines count too, unless they hold a clone or a drill of another family.
+/// machines count too, unless they hold a clone or a drill of another family that no initial machine has joined.
 fn endpoints(world: &World) -> MachineSet {
     let initial = world.initial_members;
     let running = initial.intersection(world.running());
     let listed =
         running.iter().map(|machine| world.directory(machine).log.addresses()).fold(initial, MachineSet::union);
     let first = world.ghost.clusters().next().expect("the initial cluster has served");
-    let is_related =
-        |cluster| world.ghost.is_same_family(cluster, first) || world.ghost.may_have_joined_family(cluster);
+    let is_related = |cluster| {
+        world.ghost.is_same_family(cluster, first)
+            || world.ghost.may_have_joined_family(cluster)
+            || initial.iter().any(|machine| world.cluster_at(machine) == Some(cluster))
+    };
     listed.union(world.all.filter(|machine| world.cluster_at(machine).is_some_and(is_related)))
 }
 
