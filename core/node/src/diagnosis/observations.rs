@@ -345,8 +345,13 @@ impl<'a> Observations<'a> {
             return report.status.cluster != cluster;
         }
         let is_turned_away = report.rejection.is_some() || !report.foreign_members.is_empty();
-        let mut peers = self.reports_in(cluster).filter(|member| member.status.node != report.status.node);
-        let is_linked = peers.any(|member| member.status.reachable.contains(&report.status.node));
+        // With another list of members, the same id stands for another address.
+        let id = report.status.node;
+        let is_linked = self.reports_in(cluster).any(|peer| {
+            peer.status.node != id
+                && peer.status.reachable.contains(&id)
+                && peer.host.peer_addresses.get(&id) == report.host.peer_addresses.get(&id)
+        });
         let is_restored = report.may_shorten_members;
         is_turned_away || is_restored && self.has_held_election() && !is_linked
     }
