@@ -117,8 +117,8 @@ pub mod internals {
     }
     pub mod scenario {
         pub use crate::scenario::{
-            EtcdWorkload, Expect, GATEWAY_REQUEST_TIMEOUT, GatewayLimits, ImportWorkload, LockRequestKind, MessageKind,
-            Refinement, Retention, Setting, Template, check, event, parse,
+            EtcdWorkload, Expect, Focus, GATEWAY_REQUEST_TIMEOUT, GatewayLimits, ImportWorkload, LockRequestKind,
+            MessageKind, Refinement, Retention, Setting, Template, check, event, parse,
         };
     }
     pub mod store_model {

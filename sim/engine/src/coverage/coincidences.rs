@@ -42,6 +42,8 @@ named! {
     /// Work that a member has begun and not finished.
     PendingWork {
         Read = "read",
+        /// A read that the member holds back, because its client takes no responses.
+        HeldRead = "held_read",
         /// A watch has received a part of the events of a revision.
         WatchInRevision = "watch_in_revision",
         /// It is pending both at the follower and at the leader.

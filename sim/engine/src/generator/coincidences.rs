@@ -146,6 +146,7 @@ fn arrange_work(rng: &mut Sampler, work: PendingWork, moment: Moment, scenario: 
     let has_etcd_clients = workload.etcd.clients > 0;
     match work {
         PendingWork::Read => workload.reads = Percent(70),
+        PendingWork::HeldRead => pause_reader(moment, scenario),
         PendingWork::ForwardedWrite => workload.reads = Percent(10),
         PendingWork::WatchInRevision => {
             // Each part of a large revision waits until the client has consumed the previous one.
@@ -176,13 +177,25 @@ fn arrange_work(rng: &mut Sampler, work: PendingWork, moment: Moment, scenario: 
     }
 }
 
+fn request(client: u8, text: &str) -> Action {
+    Action::Client { client, command: Command::parse(text).expect("the command is valid"), expect: None }
+}
+
+/// The client that begins at the member sends reads, and stops taking responses before they arrive. It continues as
+/// soon as the member has dropped its state, if that happens.
+fn pause_reader(Moment { member, at }: Moment, scenario: &mut Scenario) {
+    let timeout = scenario.cluster.options.election_timeout;
+    let pause = |duration| PauseClient { client: ClientId(member.0), fault_duration: Some(duration).into() };
+    for text in ["stale get k0", "get k1"] {
+        add(scenario, at - timeout.0, request(member.0, text));
+    }
+    add(scenario, at - timeout.0 + 1_000, pause(timeout.times(8)));
+    let condition = when(NodeSelector::Node(member), EventKind::DropsState, None, 1, 0);
+    scenario.plan.push(Line { condition, action: pause(Nanos::micros(1)).into() });
+}
+
 /// The client that begins at the member watches some keys, and is paused just before one request writes them all.
 fn pause_watch_in_revision(rng: &mut Sampler, Moment { member, at }: Moment, scenario: &mut Scenario) {
-    let request = |client, text: &str| Action::Client {
-        client,
-        command: Command::parse(text).expect("the command is valid"),
-        expect: None,
-    };
     let timeout = scenario.cluster.options.election_timeout;
     // Only a stale watch stays at a member that has lost its leader.
     let watch = if rng.one_in(4) { "watch large/" } else { "stale watch large/" };

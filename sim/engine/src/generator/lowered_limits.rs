@@ -278,7 +278,7 @@ fn remove_snapshots(options: &mut Options) {
 
 /// Changes the workload so that only random requests, random etcd calls and locks reach the limits of the store. Only
 /// they tolerate shortened replies and rejections. Every other operation writes one short value.
-fn use_random_requests(scenario: &mut Scenario) {
+pub(super) fn use_random_requests(scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     if workload.etcd.clients == 0 || workload.random_clients > 0 {
         workload.random_clients = cluster.clients.min(4);

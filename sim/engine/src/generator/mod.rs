@@ -17,6 +17,7 @@ mod connection_limits;
 mod contested_index;
 mod copies;
 mod faults;
+mod focus;
 mod sampler;
 pub(crate) mod dry_run;
 mod durations;
@@ -199,6 +200,9 @@ fn swarm_or_overload(registry: &Registry, rng: &mut Sampler, seed: u64, needs_lo
     // A load comes either in a cluster that is built for it, or as a burst in any other scenario.
     let is_overloaded = has_load && substream.range(1, 6) <= if needs_load { 4 } else { 2 };
     let mut scenario = if is_overloaded { overloaded_scenario(rng, seed) } else { swarm_scenario(registry, rng, seed) };
+    if !has_load {
+        focus::choose_focus(&mut scenario);
+    }
     let limits_rng = &mut Sampler::substream(seed, Substream::LoweredLimits);
     if !is_overloaded && has_default_settings(seed) {
         // Restore the default settings, because boundary values and targeted faults have changed some of them.

@@ -118,6 +118,10 @@ pub(crate) enum Substream {
     OtherOptions,
     /// Whether a seed of a mixed sweep has the profile `coincidence`.
     Coincidence,
+    /// The feature to which the random requests are devoted.
+    Focus,
+    /// Whether most members of a fleet are rolled back while the others are down.
+    PartialRollback,
 }
 
 /// Samples integers from one random sequence.

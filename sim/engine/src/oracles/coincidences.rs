@@ -12,7 +12,7 @@ use crate::{
     scenario::{GATEWAY_REQUEST_TIMEOUT, LOCK_QUEUE_PREFIX, Scenario},
 };
 use iosdb_core::{
-    ConnectionId, Index, LeaseId, Nanos, NodeEvent, NodeId, Output, StepDown, Time,
+    ConnectionId, Index, Input, LeaseId, Nanos, NodeEvent, NodeId, Output, StepDown, Time,
     journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, RequestKey},
 };
@@ -26,6 +26,8 @@ pub struct Coincidences(Vec<MemberWork>);
 #[derive(Default)]
 struct MemberWork {
     requests: Vec<PendingRequest>,
+    /// The connections whose clients take no responses.
+    blocked_connections: Vec<ConnectionId>,
     /// The last block that the member has served: the index of its snapshot, its number, and the time.
     served_block: Option<(Index, u64, Time)>,
     /// The feature level after the member's latest batch.
@@ -52,6 +54,9 @@ impl Coincidences {
     pub fn observe(&mut self, event: &Event<'_>) {
         match event.kind {
             Kind::Stepped { id, outputs, .. } => self.member(id).on_step(event, id, outputs),
+            Kind::StepBegins { id, input: &Input::FlowControl { connection, open }, .. } => {
+                self.member(id).on_flow_control(connection, open)
+            }
             Kind::RequestReceived { id, connection, request } => {
                 self.member(id).on_request(event, id, connection, request)
             }
@@ -114,6 +119,11 @@ impl MemberWork {
         }
     }
 
+    fn on_flow_control(&mut self, connection: ConnectionId, is_open: bool) {
+        self.blocked_connections.retain(|other| *other != connection);
+        self.blocked_connections.extend((!is_open).then_some(connection));
+    }
+
     fn on_block(&mut self, event: &Event<'_>, id: NodeId, meta: &SnapshotMeta, number: u64) {
         let previous_block = self.served_block.replace((meta.index, number, event.now));
         if let Some((index, previous_number, since)) = previous_block
@@ -128,6 +138,7 @@ impl MemberWork {
         let mut add =
             |work, leader| self.requests.push(PendingRequest { connection, key, work, since: event.now, leader });
         match &request.body {
+            Body::Read { .. } if self.blocked_connections.contains(&connection) => add(PendingWork::HeldRead, None),
             Body::Read { mode: ReadMode::Leader | ReadMode::Participant, .. } => add(PendingWork::Read, None),
             Body::Write { payload, .. } => {
                 let is_forwarded = event.member(id).led_view.is_none();

@@ -2,7 +2,7 @@
 //! that implements [`Record`]. One table per struct maps the keys to the fields. The table is used to parse and print
 //! the directive, and to suggest a correction for a misspelled key.
 
-use super::{Cluster, Disk, Links, LockRequestKind, Measure, Processor, Reach, Roles, Workload, parse::node};
+use super::{Cluster, Disk, Focus, Links, LockRequestKind, Measure, Processor, Reach, Roles, Workload, parse::node};
 use crate::scenario::faults::Writes;
 use iosdb_core::{Delegate, Lease, Nanos, Participant, QuorumSpec, Seal};
 
@@ -168,6 +168,24 @@ impl Value for Seal {
             Seal::Lazy => "lazy".into(),
             Seal::Eager => "eager".into(),
         }
+    }
+}
+
+const FOCUS_NAMES: [(Focus, &str); 5] = [
+    (Focus::None, "none"),
+    (Focus::Leases, "leases"),
+    (Focus::Quotas, "quotas"),
+    (Focus::Transactions, "transactions"),
+    (Focus::NewWatches, "new-watches"),
+];
+
+impl Value for Focus {
+    fn read(text: &str) -> Result<Self, String> {
+        let focus = FOCUS_NAMES.iter().find(|(_, name)| *name == text).map(|(focus, _)| *focus);
+        focus.ok_or_else(|| format!("\"{text}\" is not one of {}", FOCUS_NAMES.map(|(_, name)| name).join(", ")))
+    }
+    fn write(&self) -> String {
+        FOCUS_NAMES.iter().find(|(focus, _)| focus == self).expect("every focus has a name").1.into()
     }
 }
 
@@ -450,6 +468,7 @@ record! { Workload {
     "backup_keys" => backup_keys;
     "backup_requests" => backup_requests;
     "varied_arguments" => varies_arguments;
+    "focus" => focus;
     "alarms" => alarms;
     "users" => users;
     "shared_keys" => shared_keys;

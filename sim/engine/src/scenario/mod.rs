@@ -63,7 +63,7 @@ pub use faults::Action;
 pub use fields::Percent;
 pub use gateway::{GATEWAY_REQUEST_TIMEOUT, GatewayLimits, Retention};
 pub use measure::Measure;
-pub use operation::{EtcdWorkload, ImportWorkload, LockRequestKind, Operation, StoreCommand, Workload};
+pub use operation::{EtcdWorkload, Focus, ImportWorkload, LockRequestKind, Operation, StoreCommand, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
 pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};

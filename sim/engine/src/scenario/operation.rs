@@ -245,6 +245,8 @@ pub struct Workload {
     /// archive, the addresses in a configuration change, the TTLs, timeouts and client versions of etcd calls, and
     /// whether bit rot in a snapshot hits its header.
     pub varies_arguments: bool,
+    /// The feature to which most random requests, or most random etcd calls, are devoted.
+    pub focus: Focus,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
     /// Whether the first client turns authentication on, and changes the permissions of the others. If the cluster is
@@ -328,6 +330,20 @@ impl EtcdWorkload {
     }
 }
 
+/// A feature whose bugs need several of its requests in a row. An even mix of all requests seldom produces those.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Focus {
+    None,
+    /// Random clients grant leases with different TTLs, and refresh them together.
+    Leases,
+    /// Random clients set quotas near the current usage of a prefix, and write several keys at once.
+    Quotas,
+    /// etcd clients send transactions that delete ranges, and read between their writes.
+    Transactions,
+    /// etcd clients create watches in quick succession, from the current revision.
+    NewWatches,
+}
+
 /// What lockers compete for: `lock`, `election`, `semaphore:PERMITS`, `lease` or `contender`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockRequestKind {
@@ -387,6 +403,7 @@ impl Default for Workload {
             users: false,
             shared_keys: false,
             user_limits: false,
+            focus: Focus::None,
             burst: Nanos::ZERO,
             quiet: Nanos::ZERO,
             etcd: EtcdWorkload::default(),

@@ -39,7 +39,7 @@ impl State {
         name.map(|name| self.users.limits_of(Subject::User, name)).unwrap_or_default()
     }
 
-    fn bytes_below(&self, prefix: &[u8]) -> u64 {
+    pub(super) fn bytes_below(&self, prefix: &[u8]) -> u64 {
         self.entries.iter().filter(|entry| entry.key.starts_with(prefix)).map(|entry| entry.bytes()).sum()
     }
 

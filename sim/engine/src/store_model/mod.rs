@@ -20,7 +20,7 @@ mod undo;
 mod users;
 
 pub use key_groups::KeyGroup;
-pub use random_requests::{ALARM_MEMBERS, RandomRequests, is_random_key, random_key};
+pub use random_requests::{ALARM_MEMBERS, QUOTA_PREFIXES, RandomRequests, is_random_key, random_key};
 pub use users::Users;
 
 use entries::Entries;

@@ -4,7 +4,7 @@
 //! such boundaries. The requests may read any key, but change only those of a [`KeyGroup`].
 
 use super::{KeyGroup, State};
-use crate::system_under_test::Random;
+use crate::{scenario::Focus, system_under_test::Random};
 use iosdb_core::{
     LeaseId, Nanos, Revision,
     backup::RESTORE_GAP,
@@ -12,9 +12,11 @@ use iosdb_core::{
 };
 use iosdb_store::{
     ChangeQuery, Codec, Compare, Keys, List, Measure, Metadata, Operation, Order, Part, Put, PutLease, Range, Relation,
-    SizeQuery, SortBy, Target, encode_list,
+    SizeQuery, SortBy, Target, auth::AuthRequest, encode_list,
 };
 
+/// Prefixes of the keys of random requests. The first contains the others.
+pub const QUOTA_PREFIXES: [&[u8]; 3] = [b"~", b"~a", b"~b"];
 const SEQUENTIAL_PREFIX: &[u8] = b"~a/";
 /// The last value is longer than `SLACK_BYTES`: a store that is above its quota still admits writes that add at most
 /// that many bytes.
@@ -59,6 +61,40 @@ impl RandomRequests<'_> {
             7 => [encode_list(&[Operation::AllowLarge]), self.operations(1, 0, true)].concat(),
             _ => self.operations(1, 0, true),
         }
+    }
+
+    /// A request that concerns the feature. Returns `None` for a third of the requests, so that others still occur.
+    pub fn focused_request(&mut self, focus: Focus) -> Option<Vec<u8>> {
+        match focus {
+            Focus::Leases => (!self.one_in(3)).then(|| self.grant_or_refresh()),
+            Focus::Quotas => (!self.one_in(3)).then(|| self.set_quota_or_write()),
+            Focus::None | Focus::Transactions | Focus::NewWatches => None,
+        }
+    }
+
+    /// Grants one of the leases, or refreshes those that exist, in any order. Some leases are left to expire.
+    fn grant_or_refresh(&mut self) -> Vec<u8> {
+        let lease = *self.random.pick(&LEASES);
+        if !self.state.leases.contains_key(&lease) {
+            let ttl = Nanos::millis(*self.random.pick(&[TTL_MAX_MS / 10, TTL_MAX_MS / 8, TTL_MAX_MS]));
+            return encode_list(&[Operation::Grant { lease, ttl }]);
+        }
+        if self.one_in(2) {
+            return self.operations(1, 0, true);
+        }
+        let others = LEASES.into_iter().filter(|other| *other != lease && self.state.leases.contains_key(other));
+        let leases = encode_list(&Vec::from_iter([lease].into_iter().chain(others)));
+        encode_list(&[Operation::Refresh { leases: List::new(&leases) }])
+    }
+
+    /// Sets a quota that the next writes may or may not exceed, or writes several keys.
+    fn set_quota_or_write(&mut self) -> Vec<u8> {
+        if !self.one_in(6) {
+            return self.operations(2, DEPTH_MAX, true);
+        }
+        let prefix = *self.random.pick(&QUOTA_PREFIXES);
+        let limit = (self.state.bytes_below(prefix) + self.random.below(400)).saturating_sub(200);
+        AuthRequest::SetQuota { prefix, limit: (!self.one_in(8)).then_some(limit) }.to_bytes().into()
     }
 
     /// A request in which only one operation needs permissions. That operation may be nested in `If` operations, at any

@@ -12,7 +12,7 @@ use iosdb_gateway::messages::etcdserverpb::{
 };
 use iosdb_sim::{
     Random,
-    internals::{store_model::KeyGroup, workloads::generate_key_group},
+    internals::{scenario::Focus, store_model::KeyGroup, workloads::generate_key_group},
 };
 
 /// The number of keys that random calls write.
@@ -124,6 +124,30 @@ impl RequestGenerator<'_> {
         TxnRequest { compare, success: branch(4), failure: branch(2) }
     }
 
+    /// A transaction that changes a run of neighboring keys at each step, and may read after each step.
+    fn transaction_with_reads(&mut self) -> TxnRequest {
+        let mut steps = Vec::new();
+        let mut first = 0;
+        while first < KEY_COUNT {
+            let end = (first + 1 + self.rng.below(3)).min(KEY_COUNT);
+            let prev_kv = self.rng.one_in(2);
+            let step = if self.rng.one_in(3) {
+                let delete = DeleteRangeRequest { key: self.key(first), range_end: self.key(end), prev_kv };
+                vec![Request::RequestDeleteRange(delete)]
+            } else {
+                let put = |key| PutRequest { key, value: self.value.clone(), prev_kv, ..PutRequest::default() };
+                (first..end).map(|number| Request::RequestPut(put(self.key(number)))).collect()
+            };
+            steps.insert(self.rng.below(steps.len() as u64 + 1) as usize, step);
+            first = end;
+        }
+        for step in &mut steps {
+            step.extend(self.rng.one_in(2).then(|| Request::RequestRange(self.range())));
+        }
+        let success = steps.into_iter().flatten().map(|request| RequestOp { request: Some(request) }).collect();
+        TxnRequest { success, ..TxnRequest::default() }
+    }
+
     fn compare(&mut self) -> Compare {
         let (key, range_end) = self.keys();
         let target = match self.rng.below(5) {
@@ -165,11 +189,13 @@ impl Driver<'_> {
     }
 
     pub(super) fn call_kv(&mut self, client: u8, rng: &mut Random) {
+        let is_focused = self.world.scenario.workload.focus == Focus::Transactions && rng.one_in(2);
         let mut generator = self.request_generator(client, rng);
         if generator.rng.one_in(10) {
             return self.call_compact(client, generator.revision());
         }
-        let mut request = generator.operation(0);
+        let mut request =
+            if is_focused { Request::RequestTxn(generator.transaction_with_reads()) } else { generator.operation(0) };
         if rng.one_in(20) {
             return self.call_invalid(client, rng);
         }

@@ -40,7 +40,7 @@ use iosdb_sim::{
     internals::{
         choice::Stream,
         oracles::{Event, Verdict, WorkloadState},
-        scenario::EtcdWorkload,
+        scenario::{EtcdWorkload, Focus},
         world::{
             Phase, World,
             event_queue::Handle,
@@ -366,11 +366,18 @@ impl Driver<'_> {
             let (burst_count, burst_length) = self.world.scenario.workload.bursts(self.world.scenario.run);
             let mean_pause = burst_length.0 * burst_count / u64::from(actions_per_client);
             let rng_key = [u64::from(client), action_kind as u64, u64::from(number)];
-            let pause = self
+            let mut pause = self
                 .world
                 .choose
                 .between(0, mean_pause * 9 / 2, Stream::Etcd, &rng_key)
                 .saturating_sub(mean_pause * 3 / 2);
+            if let (ActionKind::Watches, Focus::NewWatches, 0) =
+                (action_kind, self.world.scenario.workload.focus, pause)
+            {
+                // The request then arrives while the gateway reads the revision for the previous one.
+                let round_trip = 2 * self.world.scenario.network.delay.1.0;
+                pause = self.world.choose.between(0, round_trip, Stream::Etcd, &rng_key);
+            }
             let at = self.world.scenario.workload.end_of_pause(self.world.now(), Nanos(pause));
             self.world.schedule_step(at, EtcdStep::Action { client, action_kind, number });
         }

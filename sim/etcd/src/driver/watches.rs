@@ -11,7 +11,10 @@ use iosdb_gateway::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };
-use iosdb_sim::{Oracle, Random, internals::describe::summarize};
+use iosdb_sim::{
+    Oracle, Random,
+    internals::{describe::summarize, scenario::Focus},
+};
 use prost::Message;
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -33,20 +36,37 @@ impl Driver<'_> {
     pub(super) fn make_random_watch_request(&mut self, client: u8, rng: &mut Random) {
         let watches = &self.state().check.streams[usize::from(client)].watches;
         let count = watches.len();
+        if self.world.scenario.workload.focus == Focus::NewWatches && !rng.one_in(8) {
+            return self.create_watch_or_cancel_all(client, rng);
+        }
         match rng.below(8) {
             roll if count == 0 || roll < 3 && count < WATCHES_MAX => {
                 let request = self.random_watch(client, rng);
                 self.create_watch(client, request);
             }
-            0..4 => {
-                let watch = &watches[rng.below(count as u64) as usize];
-                if let Some(watch_id) = watch.id.filter(|_| !watch.is_canceled) {
-                    self.report_to_oracles(EtcdEvent::WatchCancelled { client, id: watch_id });
-                    self.send_watch_request(client, RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
-                }
-            }
+            0..4 => self.cancel_watch(client, rng.below(count as u64) as usize),
             4 => self.disconnect_etcd_client(client),
             _ => self.send_watch_request(client, RequestUnion::ProgressRequest(WatchProgressRequest {})),
+        }
+    }
+
+    /// Creates a watch from the current revision, or makes room for more of them.
+    fn create_watch_or_cancel_all(&mut self, client: u8, rng: &mut Random) {
+        let count = self.state().check.streams[usize::from(client)].watches.len();
+        if count < WATCHES_MAX {
+            let request = WatchCreateRequest { start_revision: 0, ..self.random_watch(client, rng) };
+            self.create_watch(client, request);
+        } else {
+            (0..count).for_each(|position| self.cancel_watch(client, position));
+        }
+    }
+
+    /// Does nothing if the watch is not confirmed yet, or already canceled.
+    fn cancel_watch(&mut self, client: u8, position: usize) {
+        let watch = &self.state().check.streams[usize::from(client)].watches[position];
+        if let Some(watch_id) = watch.id.filter(|_| !watch.is_canceled) {
+            self.report_to_oracles(EtcdEvent::WatchCancelled { client, id: watch_id });
+            self.send_watch_request(client, RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
         }
     }
 

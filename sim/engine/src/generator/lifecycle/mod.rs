@@ -58,7 +58,12 @@ pub(super) fn lifecycle_scenario(rng: &mut Sampler, seed: u64) -> Scenario {
     if has_returning_members {
         writer.return_after_takeover();
     }
-    let disasters = [disturbs_bootstrap, has_conflicting_decisions, has_returning_members].map(u64::from).iter().sum();
+    let disasters = [disturbs_bootstrap, has_conflicting_decisions, has_returning_members];
+    let mut disasters = disasters.map(u64::from).iter().sum();
+    if disasters == 0 && size >= 3 && Sampler::substream(seed, Substream::PartialRollback).one_in(10) {
+        writer.roll_back_around_minority();
+        disasters += 1;
+    }
     for _ in disasters..*writer.rng.pick(&[1, 1, 2]) {
         writer.advance_time(500, 2000);
         match writer.rng.range(0, 14) {
@@ -198,6 +203,21 @@ impl PlanWriter<'_> {
         let action = self.pick_text(&["copy @", "copy @;crash @ for=50ms", "copy @;crash leader for=50ms"]);
         self.for_each_machine(machines, action, 2500);
         self.for_each_machine(machines, "restore @", 50);
+    }
+
+    /// A minority goes down, and the others continue. Then they are rolled back to that moment, so the intact disks
+    /// know nothing of the lost writes either.
+    fn roll_back_around_minority(&mut self) {
+        let members = self.members.clone();
+        let (minority, majority) = members.split_at(members.len() / 2);
+        self.advance_time(1500, 4000);
+        self.for_each_machine(minority, "crash @", 0);
+        let pause_max = *self.rng.pick(&[0, 300]);
+        self.for_each_machine(majority, "copy @", pause_max);
+        self.advance_time(1500, 3000);
+        self.for_each_machine(majority, "crash @;restore @", 0);
+        self.for_each_machine(&members, "restart @", 200);
+        self.advance_time(2000, 4000);
     }
 
     /// A member is restored from an old copy of its disk. It can then reach only a minority that was cut off while the

@@ -213,7 +213,9 @@ impl Driver<'_> {
             let group = generate_key_group(&self.world.scenario, KeyGroup::RANDOM, &mut random);
             let mut requests = RandomRequests { random, state, group, granted_lease, raises_alarms, aligns_leases };
             let needs_single_operation = self.world.is_tenant(client_id) && number % 3 > 0;
-            if self.world.scenario.cluster.wall_clocks && number % 8 == 7 {
+            if let Some(request) = requests.focused_request(self.world.scenario.workload.focus) {
+                (request, mode)
+            } else if self.world.scenario.cluster.wall_clocks && number % 8 == 7 {
                 (requests.history_request(), mode)
             } else {
                 (if needs_single_operation { requests.single_operation() } else { requests.request() }, mode)

@@ -9,7 +9,7 @@
 use super::Driver;
 use crate::{
     oracles::callers::{ROLES, TENANTS, user_of},
-    store_model::Users,
+    store_model::{QUOTA_PREFIXES, Users},
     system_under_test::Random,
     world::logins::AUTH_SETUP_REQUESTS,
 };
@@ -42,8 +42,6 @@ pub const LIMITED_USER: &str = "eve";
 const LIMITED_ROLES: [&str; 2] = ["c", "d"];
 const LOW_LIMITS: UserLimits =
     UserLimits { requests_per_second: NonZeroU32::new(4), watches: NonZeroU32::new(1), leases: NonZeroU32::new(1) };
-/// Prefixes of the keys of random requests. The first contains the others.
-const QUOTA_PREFIXES: [&[u8]; 3] = [b"~", b"~a", b"~b"];
 /// The requests that the administrator sends after [`AUTH_SETUP_REQUESTS`] in a run with `user_limits`.
 const LIMITS_SETUP: [AuthRequest<'_>; 7] = [
     AuthRequest::SetTokenTtl(Nanos::secs(2)),

@@ -26,10 +26,12 @@ const UNUSED_SESSION: SessionId = SessionId { index: Index::ZERO, position: 0 };
 
 impl Fault for Inspect {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        let process = &world.processes[usize::from(occurrence.node().0)];
+        let process = &mut world.processes[usize::from(occurrence.node().0)];
         if !process.is_running() || process.paused {
             return false;
         }
+        // A real member decides this from the statistics of its allocator, which a simulated one lacks.
+        process.node.as_mut().expect("the member is running").defragment();
         world.outcome.counters.count(Counter::Inspections);
         let limits = world.scenario.cluster.size_limits;
         let mut requests = inspection_requests(limits);
