@@ -27,7 +27,7 @@ impl HandshakePolicy for AdmitAll {
     }
 }
 
-/// The links of member 1.
+/// The links of one member, by default of member 1.
 struct Member {
     links: Links,
     now: Time,
@@ -49,9 +49,13 @@ fn resolve(name: &str) -> Result<Vec<SocketAddr>, String> {
 
 impl Member {
     fn new(topology: Topology) -> Self {
+        Self::with_id(NodeId(1), topology)
+    }
+
+    fn with_id(id: NodeId, topology: Topology) -> Self {
         let settings =
             LinkSettings { peers: &BTreeMap::new(), members: &BTreeMap::new(), admit_hosts: &[], listens_on: None };
-        let mut member = Self { links: Links::new(NodeId(1), &settings), now: Time(1), next_socket: 0 };
+        let mut member = Self { links: Links::new(id, &settings), now: Time(1), next_socket: 0 };
         member.step(LinkInput::Topology(Box::new(topology)));
         member
     }
@@ -129,6 +133,30 @@ fn the_url_of_a_lost_link_is_tried_last() {
     let socket = member.complete_next_attempt();
     member.step(LinkInput::Closed { socket, reason: "reset".into() });
     assert_eq!([member.reject_next_attempt(), member.reject_next_attempt()], ["10.0.2.1:1", "10.0.1.1:1"]);
+}
+
+#[test]
+fn a_usable_hint_is_dialed_once_with_the_port_of_the_members_name() {
+    let moved = NodeId(1);
+    let mut topology =
+        Topology { members: [(PEER, with_urls(&["http://10.0.1.1:1"]))].into(), is_voter: true, ..Topology::default() };
+    let mut member = Member::with_id(NodeId(2), topology.clone());
+    let socket = member.complete_next_attempt();
+    topology.members.insert(moved, with_urls(&["http://moved:2380"]));
+    member.step(LinkInput::Topology(Box::new(topology)));
+    let mut dialed_after_hint = |ip: &str| -> Vec<String> {
+        let hints = ClusterQueryMessage::Hints(vec![(moved, ip.parse().unwrap())]);
+        let frame = LinkInput::Frame { socket, message: PeerMessage::ClusterQuery(Box::new(hints)) };
+        let outputs = [frame, LinkInput::Wake, LinkInput::Wake].into_iter().flat_map(|input| member.step(input));
+        let address = |output| match output {
+            LinkOutput::Dial(attempt) => Some(attempt.remote.to_string()),
+            _ => None,
+        };
+        outputs.filter_map(address).collect()
+    };
+    assert!(dialed_after_hint("127.0.0.1").is_empty(), "that is the loopback of another machine");
+    assert!(dialed_after_hint("0.0.0.0").is_empty());
+    assert_eq!(dialed_after_hint("10.0.7.7"), ["10.0.7.7:2380"]);
 }
 
 #[test]
