@@ -7,21 +7,23 @@ use iosdb_sim::internals::{Profile, coverage::CoveragePoint, oracles::Exemption}
 const ARMED_PERCENT_MIN: f64 = 70.0;
 
 /// Returns a table, and whether every exemption stays within its cap. Only the profiles `protocol` and `service` count,
-/// because most others are built around one of the exemptions.
+/// because most others are built around one of the exemptions. Of several reports of one profile, the largest counts.
 pub fn table(reports: &[Summary]) -> (String, bool) {
-    let [protocol, service] = [Profile::Protocol, Profile::Service]
-        .map(|profile| reports.iter().find(|report| report.profile.as_deref() == Some(profile.name())));
+    let [protocol, service] = [Profile::Protocol, Profile::Service].map(|profile| {
+        let of_profile = reports.iter().filter(|report| report.profile.as_deref() == Some(profile.name()));
+        of_profile.max_by_key(|report| report.clusters)
+    });
     let mut text = format!("{:<18}{:>10}{:>10}{:>7}\n", "excused time", "protocol", "service", "cap");
     let mut is_within_caps = true;
     for exemption in Exemption::ALL {
-        let shares = [protocol, service].map(|report| report.map_or(0.0, |report| report.excused_percent(*exemption)));
+        let shares = [protocol, service].map(|report| report.map(|report| report.excused_percent(*exemption)));
         let cap = exemption.cap_percent();
-        let is_too_frequent = shares.iter().any(|share| *share > cap.into());
+        let is_too_frequent = shares.iter().flatten().any(|share| *share > cap.into());
         is_within_caps &= !is_too_frequent;
         let verdict = if is_too_frequent { "TOO FREQUENT. " } else { "" };
-        let [protocol, service] = shares;
+        let [protocol, service] = shares.map(|share| share.map_or("no report".into(), |share| format!("{share:.1} %")));
         let name = exemption.name();
-        text += &format!("{name:<18}{protocol:>8.1} %{service:>8.1} %{cap:>5} %  {verdict}{}\n", exemption.about());
+        text += &format!("{name:<18}{protocol:>10}{service:>10}{cap:>5} %  {verdict}{}\n", exemption.about());
     }
     let Some(protocol) = protocol else { return (text, is_within_caps) };
     let armed_runs = protocol.marks.get(CoveragePoint::ElectionRuleArmed.name()).copied().unwrap_or(0);
@@ -52,5 +54,11 @@ mod tests {
             let (text, has_passed) = table(&[report]);
             assert!(!has_passed && text.contains(problem), "{text}");
         }
+    }
+
+    #[test]
+    fn a_small_report_does_not_hide_a_large_one() {
+        let (text, has_passed) = table(&[Summary { clusters: 1, ..report(1, 10) }, report(20, 10)]);
+        assert!(!has_passed && text.contains("no report"), "{text}");
     }
 }

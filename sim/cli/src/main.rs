@@ -95,8 +95,8 @@ enum Command {
     /// Check the coverage of sweeps, from their JSON reports
     ///
     /// Prints the percentage of seeds in which each oracle checked something. Also lists the coverage points, counters
-    /// and pairs of features that no run reached. Fails if an oracle is below its minimum percentage, or if anything
-    /// was never reached.
+    /// and pairs of features that no run reached, the options that never varied, and the time that the oracles
+    /// excused. Fails if a percentage is beyond its limit, or if anything was never reached.
     Covers {
         /// The JSON reports to read
         #[arg(required = true)]

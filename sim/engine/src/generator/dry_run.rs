@@ -1,7 +1,7 @@
 //! Dry runs, in which the generator finds the protocol events at which it injects faults.
 
 use crate::{
-    scenario::{EtcdWorkload, Scenario, Workload},
+    scenario::{EtcdWorkload, Focus, Scenario, Workload},
     world::{TriggerPoint, World, workload::Registry},
 };
 
@@ -22,6 +22,9 @@ pub(super) fn as_generated(mut scenario: Scenario) -> Scenario {
 pub(crate) fn without_unregistered(registry: &Registry, mut scenario: Scenario) -> Scenario {
     if !registry.contains(EtcdWorkload::NAME) {
         scenario.workload.etcd = EtcdWorkload::default();
+        if matches!(scenario.workload.focus, Focus::Transactions | Focus::NewWatches) {
+            scenario.workload.focus = Focus::None;
+        }
     }
     scenario
 }

@@ -1,8 +1,8 @@
 //! Validation of scenarios: everything that they refer to exists, and every number is within its bounds.
 
 use super::{
-    CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, ImportWorkload, Line, Links, Liveness, Measure, MessageKind,
-    NODES_MAX, NodeSelector, Override, QUEUE_MAX, Scenario, SizeLimits, Trigger, Workload,
+    CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, Focus, ImportWorkload, Line, Links, Liveness, Measure,
+    MessageKind, NODES_MAX, NodeSelector, Override, QUEUE_MAX, Scenario, SizeLimits, Trigger, Workload,
 };
 use iosdb_core::{
     Configuration, ConfigurationError, ConfigurationSpec, Nanos, NodeId, NodeSet, QuorumError, QuorumSpec, Time,
@@ -318,6 +318,15 @@ fn check_workload(scenario: &Scenario) -> Result<(), String> {
     })?;
     require((1..=64).contains(&workload.in_flight), || "in_flight is not within 1 to 64".into())?;
     require(workload.value <= KEYS_MAX, || format!("value={} is above {KEYS_MAX}", workload.value))?;
+    let (has_clients, needed) = match workload.focus {
+        Focus::None => (true, ""),
+        Focus::Leases | Focus::Quotas => (workload.random_clients > 0, "random_clients"),
+        Focus::Transactions => (workload.etcd.clients > 0 && workload.etcd.calls > 0, "etcd_clients and etcd_calls"),
+        Focus::NewWatches => {
+            (workload.etcd.clients > 0 && workload.etcd.watch_requests > 0, "etcd_clients and etcd_watch_requests")
+        }
+    };
+    require(has_clients, || format!("this focus needs {needed}"))?;
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas add up to more than 100%".into())?;
     check_etcd_clients(scenario)?;
     check_import(scenario)?;

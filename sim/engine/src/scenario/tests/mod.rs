@@ -284,6 +284,7 @@ fn contradictory_settings_are_rejected_at_their_line() {
     assert_rejected("network drop=1000001", "line 2: drop=1000001 is above 1000000; the unit is parts per million");
     assert_rejected("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
     assert_rejected("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas add up to more than 100%");
+    assert_rejected("workload ops=9 focus=leases", "line 2: this focus needs random_clients");
 }
 
 #[test]
