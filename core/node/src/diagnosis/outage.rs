@@ -77,7 +77,7 @@ pub(super) fn failed_commit(observations: &Observations<'_>, description: String
 pub(super) fn lost_quorum(observations: &Observations<'_>) -> Option<Problem> {
     let problem =
         |cause: &str, remedy| Some(Problem::new(NO_LEADER.name, None, (format!("{NO_COMMITS}: {cause}"), remedy)));
-    if observations.members.iter().all(Observation::lacks_data) {
+    if has_no_data(observations) {
         return problem("no member has any data", Step::MountAllDisks.or_else(LastResort::RestoreBackup));
     }
     // If a running member has lost its directory, its memory might hold the only copy of the data. Recovery is then not
@@ -148,6 +148,17 @@ pub(super) fn lost_quorum(observations: &Observations<'_>) -> Option<Problem> {
         _ => LastResort::CombineDisks { lost },
     };
     problem(&cause, Step::FindLostDisks.or_else(last_resort))
+}
+
+/// Whether every data directory is gone, or new. A learner with a new one waits for a cluster that no longer exists.
+fn has_no_data(observations: &Observations<'_>) -> bool {
+    let is_new = |Report { status, quarantine, may_shorten_members: is_restored, .. }: &Report| {
+        let is_empty_learner = status.role == ReportedRole::Learner && status.last_index == Index::ZERO;
+        (is_empty_learner || status.cluster.is_none() && !is_restored) && quarantine.is_none()
+    };
+    let has_learner = observations.statuses().any(|status| status.role == ReportedRole::Learner);
+    let may_be_new = has_learner && observations.observer.is_none() && !observations.has_leader();
+    observations.members.iter().all(|member| member.lacks_data() || may_be_new && member.report().is_some_and(is_new))
 }
 
 /// The members that respond and have data of the cluster, with their positions.

@@ -131,11 +131,9 @@ pub fn apply_work_limits(
     };
     let has_long_range = limits.range_keys < WorkLimits::DEFAULT.range_keys
         && history.operations()[position].request.iter().any(exceeds_limit);
-    let may_have_many_keys =
-        limits.request_keys < WorkLimits::DEFAULT.request_keys && history.operations()[position].request.len() > 1;
     if has_long_range {
         history.limit_list_replies(position, limits.range_keys as u32);
-    } else if limits.reply_bytes >= WorkLimits::DEFAULT.reply_bytes && !may_have_many_keys {
+    } else if limits.reply_bytes >= WorkLimits::DEFAULT.reply_bytes {
         return outcome;
     }
     match outcome {
