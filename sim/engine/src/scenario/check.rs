@@ -327,6 +327,10 @@ fn check_workload(scenario: &Scenario) -> Result<(), String> {
         }
     };
     require(has_clients, || format!("this focus needs {needed}"))?;
+    let limits_keys = scenario.cluster.store_limits.request_keys < iosdb_store::WorkLimits::DEFAULT.request_keys;
+    require(!limits_keys || workload.multi.0 == 0 || !workload.has_operations(), || {
+        "a lowered request_keys needs multi=0%, because the check of linearizability does not model that limit".into()
+    })?;
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas add up to more than 100%".into())?;
     check_etcd_clients(scenario)?;
     check_import(scenario)?;

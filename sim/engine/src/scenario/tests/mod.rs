@@ -285,6 +285,10 @@ fn contradictory_settings_are_rejected_at_their_line() {
     assert_rejected("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
     assert_rejected("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas add up to more than 100%");
     assert_rejected("workload ops=9 focus=leases", "line 2: this focus needs random_clients");
+    assert_rejected(
+        "cluster request_keys=2\nworkload ops=9",
+        "line 3: a lowered request_keys needs multi=0%, because the check of linearizability does not model that limit",
+    );
 }
 
 #[test]
