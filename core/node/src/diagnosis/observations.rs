@@ -145,8 +145,7 @@ fn newest_in<'a>(reports: impl Iterator<Item = &'a Report>) -> Option<&'a Report
 /// tie, a cluster with a leader wins. Among clusters without one, the highest revision wins, because a successor's
 /// revisions are above those of the cluster that it has replaced. Otherwise the one that appears first wins.
 ///
-/// A cluster without a future always loses. That applies to the remains of a replaced cluster, whose takeover the
-/// successor would refuse, and to a cluster whose bootstrap needs a machine that has joined another one.
+/// The remains of a replaced cluster always lose. They cannot serve, and its successor would refuse their takeover.
 fn main_cluster<'a>(reports: impl Iterator<Item = &'a Report> + Clone) -> Option<ClusterId> {
     let active = reports.clone().filter(|report| report.status.role != ReportedRole::Quarantined);
     let counts_for = |report: &Report| match &report.quarantine {
@@ -159,20 +158,13 @@ fn main_cluster<'a>(reports: impl Iterator<Item = &'a Report> + Clone) -> Option
         let has_leader = leader_of(active.clone(), *cluster).is_some();
         let has_taken_over = members.clone().any(|report| report.quarantine.is_some());
         let revision = members.clone().map(|report| report.status.revision).max().filter(|_| !has_leader);
-        let has_future = has_future(active.clone(), *cluster);
-        (has_future, has_leader && has_taken_over, members.count(), has_leader, revision)
+        let is_replaced = active.clone().any(|report| report.ancestors.contains(cluster));
+        let own = active.clone().filter(|report| report.status.cluster == Some(*cluster));
+        let may_serve = own.clone().any(|report| report.status.leader.is_some()) || has_quorum(own);
+        (may_serve || !is_replaced, has_leader && has_taken_over, members.count(), has_leader, revision)
     };
     let clusters: Vec<ClusterId> = active.clone().filter_map(|report| report.status.cluster).collect();
     clusters.into_iter().rev().max_by_key(rank)
-}
-
-fn has_future<'a>(reports: impl Iterator<Item = &'a Report> + Clone, cluster: ClusterId) -> bool {
-    let own = reports.clone().filter(|report| report.status.cluster == Some(cluster));
-    let is_replaced = reports.clone().any(|report| report.ancestors.contains(&cluster));
-    let is_blocked = own.clone().all(|report| report.status.role == ReportedRole::Bootstrapping)
-        && own.clone().any(|report| matches!(report.rejection, Some((_, LinkRejection::Genesis))));
-    let may_serve = own.clone().any(|report| report.status.leader.is_some()) || has_quorum(own);
-    !is_blocked && (may_serve || !is_replaced)
 }
 
 /// Whether the members that have sent `reports`, which are all from one cluster, can elect a leader.

@@ -19,7 +19,9 @@ use super::{
 use crate::{
     configuration::{Reservation, address::Addresses, membership::Membership, role::ConfiguredRole},
     ids::{ClusterId, DataDirectoryId, NodeId},
-    message::{Handshake, MemberState, PeerAddress, Quarantine, Relation, RemovedDisk, Report, ReportedRole},
+    message::{
+        Handshake, LinkRejection, MemberState, PeerAddress, Quarantine, Relation, RemovedDisk, Report, ReportedRole,
+    },
     service::origin::floor_for_revision,
     time::{Nanos, unix_time::UnixTime},
 };
@@ -189,7 +191,8 @@ impl Gate {
     /// Tracks the node's membership. Call it when the members change, and at least once a second.
     ///
     /// Returns a link to close, so that its handshake is repeated. That tells the leader of a new revision floor. And a
-    /// member with an empty data directory that is rejected finds out whether the other cluster has bootstrapped.
+    /// link that was made while one end had no cluster hides that the two have ended up in different ones. Closing a
+    /// link is always safe, because the network may do that at any time.
     pub fn observe(&mut self, node: &impl NodeState, now: UnixTime) -> Option<NodeId> {
         self.unlinked_peers.retain(|peer| now.since(peer.seen_at) < UNLINKED_PEER_MEMORY);
         self.standoffs.retain(|_, standoff| now.since(standoff.seen_at) <= STANDOFF_GAP_MAX);
@@ -218,7 +221,9 @@ impl Gate {
             metadata.former_roles.clear();
         }
         let is_empty = status.cluster.is_none() && status.role == ReportedRole::Bootstrapping;
-        self.uninformed_leader.take().or(rejection.filter(|_| is_empty).map(|(peer, _)| peer))
+        let outdated_link = rejection
+            .filter(|(_, reason)| is_empty || matches!(reason, LinkRejection::Genesis | LinkRejection::Cluster));
+        self.uninformed_leader.take().or(outdated_link.map(|(peer, _)| peer))
     }
 
     fn observe_decisions(&mut self, node: &impl NodeState, now: UnixTime) {
