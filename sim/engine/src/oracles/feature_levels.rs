@@ -4,7 +4,7 @@
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Input, NodeId, Output,
+    Input, NodeEvent, NodeId, Output,
     message::{Admin, Body, ClientResponse, PeerMessage, RequestKey},
 };
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub struct FeatureLevels {
     /// For each running member and each of its peers: the highest level in the latest handshake from that peer. There
-    /// is no entry unless the link was up after that handshake.
+    /// is no entry unless the member has accepted that handshake.
     known_levels: BTreeMap<(NodeId, NodeId), u32>,
     step: Option<Step>,
 }
@@ -67,9 +67,11 @@ impl FeatureLevels {
     }
 
     fn end_step(&mut self, event: &Event<'_>, id: NodeId, outputs: &[Output]) -> Verdict {
+        // The link to the member's own disk may still be up when another disk is rejected in its place.
+        let is_rejection = |output: &Output| matches!(output, Output::Event(NodeEvent::LinkRejected { .. }));
         match self.step.take() {
             Some(Step::Handshake { from, level })
-                if event.cluster.node(id).is_some_and(|node| node.is_linked(from)) =>
+                if event.cluster.node(id).is_some_and(|node| node.is_linked(from)) && !outputs.iter().any(is_rejection) =>
             {
                 self.known_levels.insert((id, from), level);
             }
