@@ -1,7 +1,8 @@
 //! The client's budget for retries of writes that were rejected for overload: a token bucket.
 //!
-//! A retry costs one token. The bucket gains a token with each success, and also at a fixed interval. So there are
-//! at most about as many retries as successful requests, and a cluster that serves nothing gets only a few retries.
+//! A retry costs one token. The bucket gains a token with each final response, such as a success or a denial, and also
+//! at a fixed interval. So there are at most about as many retries as served requests, and a cluster that serves
+//! nothing gets only a few retries.
 //! The budget only delays retries: a write waits for a token as long as its deadline allows.
 
 use crate::time::{Nanos, Time};

@@ -71,7 +71,8 @@ impl FeatureLevels {
         let is_rejection = |output: &Output| matches!(output, Output::Event(NodeEvent::LinkRejected { .. }));
         match self.step.take() {
             Some(Step::Handshake { from, level })
-                if event.cluster.node(id).is_some_and(|node| node.is_linked(from)) && !outputs.iter().any(is_rejection) =>
+                if event.cluster.node(id).is_some_and(|node| node.is_linked(from))
+                    && !outputs.iter().any(is_rejection) =>
             {
                 self.known_levels.insert((id, from), level);
             }
