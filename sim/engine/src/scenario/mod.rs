@@ -492,6 +492,13 @@ impl Scenario {
     pub fn may_reject_puts(&self) -> bool {
         self.workload.alarms || self.cluster.quota_bytes < u64::MAX
     }
+
+    /// Whether a member may lack both the disk space and the memory for the snapshot of a backup.
+    #[doc(hidden)]
+    pub fn may_lack_room_for_backup(&self) -> bool {
+        self.cluster.options.limits.snapshot_memory_bytes < iosdb_core::Limits::DEFAULT.snapshot_memory_bytes
+            && self.plan.iter().any(|line| matches!(line.action, Action::FillDisk(_)))
+    }
 }
 
 impl Default for Scenario {

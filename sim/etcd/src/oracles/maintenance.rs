@@ -96,10 +96,15 @@ impl EtcdCheck {
     /// If the member knows a leader throughout the call, the snapshot must contain every write from before the call.
     pub(super) fn check_snapshot(
         &mut self,
+        event: &Event<'_>,
         context: &Context,
         remaining: &mut Option<u64>,
         reply: Reply<SnapshotResponse>,
     ) -> Verdict {
+        let lacks_room = reply.as_ref().is_err_and(|failure| failure.is(Reason::NoRoomForBackup));
+        if lacks_room && event.scenario.may_lack_room_for_backup() {
+            return Ok(());
+        }
         let SnapshotResponse { header, remaining_bytes, .. } = or_check_failure!(reply);
         let has_grown = remaining.replace(remaining_bytes).is_some_and(|before| before < remaining_bytes);
         ensure!(!has_grown, "a snapshot's `remaining_bytes` has grown");

@@ -301,7 +301,7 @@ impl EtcdCheck {
             Query::Promote(node) => self.check_promotion(event, *node, decode(reply)),
             Query::Remove(node) => self.check_removal(event, *node, decode(reply)),
             Query::Status => self.check_status(event, call.revision_floor, decode(reply)),
-            Query::Snapshot => self.check_snapshot(context, &mut call.remaining_bytes, decode(reply)),
+            Query::Snapshot => self.check_snapshot(event, context, &mut call.remaining_bytes, decode(reply)),
             Query::Hash => self.check_latest_hash(decode(reply)),
             Query::HashKv(revision) => self.check_hash_kv(*revision, decode(reply)),
             Query::Watch => match decode(reply) {

@@ -40,6 +40,7 @@ pub enum Reason {
     UserLimit,
     Browser,
     TooManyOperations,
+    NoRoomForBackup,
     /// A stream has closed normally, or the `Timeout::After` of a call has expired.
     CallClosed,
     Other,
@@ -106,6 +107,7 @@ const REASONS_BY_SUFFIX: &[(&str, Reason)] = &[
     ("invalid sort option", Reason::InvalidSort),
     ("duplicate key given in txn request", Reason::DuplicateKey),
     ("too many operations in txn request", Reason::TooManyOperations),
+    ("or free space on this member's disk", Reason::NoRoomForBackup),
     ("too large lease TTL", Reason::TtlTooLarge),
     ("URLs are invalid", Reason::InvalidUrls),
     ("nobody can connect to it", Reason::UnspecifiedHost),
