@@ -279,8 +279,8 @@ impl Client {
 
     /// Retries the oldest write at once if two conditions hold: the write is backing off after it was rejected for
     /// overload, and the session has no sequence numbers left for other writes. Without this, the client would send
-    /// nothing until the backoff ends. Only the end of another write ends the backoff early, so these retries
-    /// cannot become a storm.
+    /// nothing until the backoff ends. Only another write's success ends the backoff early, so these retries cannot
+    /// become a storm.
     fn expedite_blocking_write(&mut self, now: Time) {
         let full_session = self.session.as_ref().filter(|session| !session.has_capacity(self.ordinary_in_flight_max()));
         let Some(oldest) = full_session.and_then(|session| session.in_flight().next()) else { return };
@@ -410,9 +410,6 @@ impl Client {
                 // The request has been served, although it has failed.
                 self.retry_budget.add_token();
                 self.reject(context, tag, rejection);
-                if is_write {
-                    self.expedite_blocking_write(context.now);
-                }
             }
             Rejection::Denied(_) if self.session.is_some() => self.give_up_session(context, false),
             Rejection::Denied(_) => {
