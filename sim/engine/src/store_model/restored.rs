@@ -129,8 +129,13 @@ impl State {
         let mut store = store.clone();
         let context =
             ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
+        // With a lowered limit on deletions, even one long key needs a large request.
         for entry in self.entries.iter() {
-            store.apply(&context, &encode_list(&[Operation::delete(&entry.key)]), &mut Vec::new());
+            store.apply(
+                &context,
+                &encode_list(&[Operation::AllowLarge, Operation::delete(&entry.key)]),
+                &mut Vec::new(),
+            );
         }
         let live = self.leases.iter().filter(|(_, lease)| lease.end > self.log_time);
         live.map(|(&lease, _)| encode_list(&[Operation::Revoke { lease }])).all(|request| {
