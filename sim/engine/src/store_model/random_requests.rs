@@ -4,7 +4,7 @@
 //! such boundaries. The requests may read any key, but change only those of a [`KeyGroup`].
 
 use super::{KeyGroup, State};
-use crate::{scenario::Focus, system_under_test::Random};
+use crate::system_under_test::Random;
 use iosdb_core::{
     LeaseId, Nanos, Revision,
     backup::RESTORE_GAP,
@@ -63,17 +63,8 @@ impl RandomRequests<'_> {
         }
     }
 
-    /// A request that concerns the feature. Returns `None` for a third of the requests, so that others still occur.
-    pub fn focused_request(&mut self, focus: Focus) -> Option<Vec<u8>> {
-        match focus {
-            Focus::Leases => (!self.one_in(3)).then(|| self.grant_or_refresh()),
-            Focus::Quotas => (!self.one_in(3)).then(|| self.set_quota_or_write()),
-            Focus::None | Focus::Transactions | Focus::NewWatches => None,
-        }
-    }
-
     /// Grants one of the leases, or refreshes those that exist, in any order. Some leases are left to expire.
-    fn grant_or_refresh(&mut self) -> Vec<u8> {
+    pub fn grant_or_refresh(&mut self) -> Vec<u8> {
         let lease = *self.random.pick(&LEASES);
         if !self.state.leases.contains_key(&lease) {
             let ttl = Nanos::millis(*self.random.pick(&[TTL_MAX_MS / 10, TTL_MAX_MS / 8, TTL_MAX_MS]));
@@ -88,7 +79,7 @@ impl RandomRequests<'_> {
     }
 
     /// Sets a quota that the next writes may or may not exceed, or writes several keys.
-    fn set_quota_or_write(&mut self) -> Vec<u8> {
+    pub fn set_quota_or_write(&mut self) -> Vec<u8> {
         if !self.one_in(6) {
             return self.operations(2, DEPTH_MAX, true);
         }

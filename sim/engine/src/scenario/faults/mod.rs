@@ -241,7 +241,7 @@ faults! {
     "date" SetDate { shift: ClockShift, nodes: NodeSet, fault_duration: FaultDuration }
         example "date -45s n0 n1 for=1s"
 
-    /// Queries the status of a member, lets it defragment its memory, and sends it invalid requests that it must reject.
+    /// Queries a member's status, lets it defragment its memory, and sends it requests that it must reject.
     "inspect" Inspect { node: Target }
         example "inspect leader"
     /// Makes the member report wrong hashes of its state, as if its memory were corrupted.

@@ -15,7 +15,7 @@ use crate::{
     choice::Stream,
     coverage::sometimes,
     oracles::{Event, Verdict, WorkloadState},
-    scenario::Scenario,
+    scenario::{Focus, Scenario},
     store_model::{KeyGroup, RandomRequests, is_random_key},
     system_under_test::Random,
     world::{
@@ -140,6 +140,15 @@ pub fn generate_key_group(scenario: &Scenario, own: KeyGroup, random: &mut Rando
     }
 }
 
+/// A request that concerns the feature. Returns `None` for a third of the requests, so that others still occur.
+fn focused_request(requests: &mut RandomRequests<'_>, focus: Focus) -> Option<Vec<u8>> {
+    match focus {
+        Focus::Leases => (requests.random.below(3) > 0).then(|| requests.grant_or_refresh()),
+        Focus::Quotas => (requests.random.below(3) > 0).then(|| requests.set_quota_or_write()),
+        Focus::None | Focus::Transactions | Focus::NewWatches => None,
+    }
+}
+
 impl Driver<'_> {
     fn client(&mut self, client_id: u8) -> &mut StoreClient {
         &mut self.world.state_mut::<State>().clients[usize::from(client_id)]
@@ -213,7 +222,7 @@ impl Driver<'_> {
             let group = generate_key_group(&self.world.scenario, KeyGroup::RANDOM, &mut random);
             let mut requests = RandomRequests { random, state, group, granted_lease, raises_alarms, aligns_leases };
             let needs_single_operation = self.world.is_tenant(client_id) && number % 3 > 0;
-            if let Some(request) = requests.focused_request(self.world.scenario.workload.focus) {
+            if let Some(request) = focused_request(&mut requests, self.world.scenario.workload.focus) {
                 (request, mode)
             } else if self.world.scenario.cluster.wall_clocks && number % 8 == 7 {
                 (requests.history_request(), mode)
