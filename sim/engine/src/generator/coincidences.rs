@@ -146,7 +146,11 @@ fn arrange_work(rng: &mut Sampler, work: PendingWork, moment: Moment, scenario: 
     let has_etcd_clients = workload.etcd.clients > 0;
     match work {
         PendingWork::Read => workload.reads = Percent(70),
-        PendingWork::HeldRead => pause_reader(moment, scenario),
+        PendingWork::HeldRead => {
+            // A gateway takes the responses to the reads of its clients at once.
+            workload.etcd = EtcdWorkload::default();
+            pause_reader(moment, scenario);
+        }
         PendingWork::ForwardedWrite => workload.reads = Percent(10),
         PendingWork::WatchInRevision => {
             // Each part of a large revision waits until the client has consumed the previous one.
