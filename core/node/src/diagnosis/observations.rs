@@ -145,7 +145,8 @@ fn newest_in<'a>(reports: impl Iterator<Item = &'a Report>) -> Option<&'a Report
 /// tie, a cluster with a leader wins. Among clusters without one, the highest revision wins, because a successor's
 /// revisions are above those of the cluster that it has replaced. Otherwise the one that appears first wins.
 ///
-/// The remains of a replaced cluster always lose. They cannot serve, and its successor would refuse their takeover.
+/// A replaced cluster that has neither a leader nor a quorum always loses, because its successor would refuse a
+/// takeover by one of its members.
 fn main_cluster<'a>(reports: impl Iterator<Item = &'a Report> + Clone) -> Option<ClusterId> {
     let active = reports.clone().filter(|report| report.status.role != ReportedRole::Quarantined);
     let counts_for = |report: &Report| match &report.quarantine {

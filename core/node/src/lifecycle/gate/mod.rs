@@ -190,9 +190,9 @@ impl Gate {
 
     /// Tracks the node's membership. Call it when the members change, and at least once a second.
     ///
-    /// Returns a link to close, so that its handshake is repeated. That tells the leader of a new revision floor. And a
-    /// link that was made while one end had no cluster hides that the two have ended up in different ones. Closing a
-    /// link is always safe, because the network may do that at any time.
+    /// Returns a link to close, so that its handshake is repeated. There are two reasons for that: the leader has to
+    /// learn of a new revision floor, or one end has got its cluster id since the handshake, and the two ends may now
+    /// be in different clusters. Closing a link is always safe, because the network may do that at any time.
     pub fn observe(&mut self, node: &impl NodeState, now: UnixTime) -> Option<NodeId> {
         self.unlinked_peers.retain(|peer| now.since(peer.seen_at) < UNLINKED_PEER_MEMORY);
         self.standoffs.retain(|_, standoff| now.since(standoff.seen_at) <= STANDOFF_GAP_MAX);
