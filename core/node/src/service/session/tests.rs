@@ -4,6 +4,7 @@
 //! The prefixes `f19` and `f20` of test names refer to the numbered faults in `docs/internals/prototype-faults.md`.
 
 use super::*;
+use crate::service::Captured;
 use crate::{
     batch::{BatchBuilder, Timestamp},
     ids::{NodeId, View},
