@@ -9,10 +9,19 @@ use super::{CommandReply, Metadata, Outcome};
 pub struct LeftOutChanges {
     /// The number of changes before the history began.
     earlier: u64,
-    /// The revisions of the left-out changes, in ascending order.
-    revisions: Vec<u64>,
+    /// The left-out revisions, in ascending order.
+    runs: Vec<Run>,
     /// Pairs of a revision and the number of left-out keys that exist from that revision on.
     key_counts: Vec<(u64, u64)>,
+}
+
+/// Consecutive left-out revisions. One request can skip billions of them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Run {
+    first: u64,
+    length: u64,
+    /// The number of left-out revisions before this run.
+    preceding: u64,
 }
 
 impl LeftOutChanges {
@@ -23,10 +32,16 @@ impl LeftOutChanges {
 
     /// Records a change to a key: whether it existed before, and whether it exists now. Revisions must not decrease.
     pub fn add(&mut self, revision: u64, existed: bool, exists: bool) {
-        if self.revisions.last() != Some(&revision) {
-            self.revisions.push(revision);
+        if self.runs.last().is_none_or(|run| run.first != revision) {
+            self.add_revisions(revision, 1);
         }
         self.add_key(revision, existed, exists);
+    }
+
+    /// Leaves out `length` revisions from `first` on, without a change to any key.
+    pub fn add_revisions(&mut self, first: u64, length: u64) {
+        let preceding = self.runs.last().map_or(0, |run| run.preceding + run.length);
+        self.runs.push(Run { first, length, preceding });
     }
 
     /// Like [`LeftOutChanges::add`], but for a revision that stays in the history because it also changes recorded
@@ -41,14 +56,15 @@ impl LeftOutChanges {
     }
 
     /// The number of left-out revisions up to and including `revision`.
-    fn count_up_to(&self, revision: u64) -> usize {
-        self.revisions.partition_point(|other| *other <= revision)
+    fn count_up_to(&self, revision: u64) -> u64 {
+        let begun = &self.runs[..self.runs.partition_point(|run| run.first <= revision)];
+        begun.last().map_or(0, |run| run.preceding + run.length.min(revision - run.first + 1))
     }
 
     /// Rewrites an outcome to what it would have been without the left-out changes.
     pub fn remove_from(&self, outcome: &mut Outcome) {
         let Outcome::Done { revision: Some(revision), answers: replies } = outcome else { return };
-        let renumber = |revision: &mut u64| *revision -= self.earlier + self.count_up_to(*revision) as u64;
+        let renumber = |revision: &mut u64| *revision -= self.earlier + self.count_up_to(*revision);
         let renumber_metadata = |metadata: &mut Metadata| {
             renumber(&mut metadata.created);
             renumber(&mut metadata.modified);
@@ -78,6 +94,14 @@ impl LeftOutChanges {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_run_of_skipped_revisions_is_left_out() {
+        let mut left_out = LeftOutChanges::default();
+        left_out.add(2, false, true);
+        left_out.add_revisions(5, 1 << 31);
+        assert_eq!([1, 4, 5, 6, u64::MAX].map(|revision| left_out.count_up_to(revision)), [0, 1, 2, 3, (1 << 31) + 1]);
+    }
 
     #[test]
     fn left_out_changes_are_removed_from_revisions_and_counts() {

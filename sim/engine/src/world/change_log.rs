@@ -95,8 +95,13 @@ impl World {
                 continue;
             }
             if changes.is_empty() {
-                // No change has this revision, because a request made the store skip the revision.
-                self.change_log.omitted_revisions.add(change_number, false, false);
+                // A request has made the store skip this revision, and all up to the next change.
+                let model = &self.oracles.model.model;
+                let end = model.state().revision.next();
+                let next = model.changes_in(revision, end).first().map_or(end, |change| change.revision);
+                self.change_log.omitted_revisions.add_revisions(change_number, next.0 - revision.0);
+                self.change_log.next = next;
+                continue;
             }
             let is_in_history = changes.iter().any(|change| self.is_history_key(&change.after.key));
             let leave_out = if is_in_history { LeftOutChanges::add_key } else { LeftOutChanges::add };

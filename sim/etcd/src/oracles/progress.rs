@@ -110,6 +110,10 @@ impl EtcdCheck {
     /// lost are checked, because the member cannot have forwarded those.
     pub(super) fn check_not_held_without_leader(&mut self, event: &Event<'_>, context: &Context) -> Verdict {
         let &Context { client, id, node, path, began_at, .. } = context;
+        // A member may find and lose a leader between two iterations of its gateway, as in seed 270110981478.
+        if event.cluster.node(node).is_some_and(|member| member.leader().is_some()) {
+            self.observe_leader(event, node, true);
+        }
         let call = self.calls.get_mut(&(client, id)).expect("an awaited call has begun");
         let leaderless_since = self.delay_causes.get(&node).and_then(|delay_causes| delay_causes.leaderless_since);
         let may_wait = !matches!(call.query, Query::Kv(_))

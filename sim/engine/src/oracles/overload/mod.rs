@@ -636,7 +636,10 @@ impl Overload {
             let fast: NodeSet = members().filter(|id| rate_of(*id) >= *rate).collect();
             node.configuration().quorums().has_phase2_quorum(fast)
         };
-        members().map(rate_of).filter(has_quorum).max().filter(|rate| *rate < u64::MAX).unwrap_or(0)
+        // A client of etcd cannot follow a referral, so its writes may have to pass through the slowest member.
+        let rates = members().map(rate_of);
+        let rate = if has_load_at_gateways(event.scenario) { rates.min() } else { rates.filter(has_quorum).max() };
+        rate.filter(|rate| *rate < u64::MAX).unwrap_or(0)
     }
 
     fn check_goodput(&mut self, event: &Event<'_>, interval: Nanos) -> Verdict {
@@ -734,7 +737,7 @@ impl Overload {
         let rate = rate_without_faults(event.scenario);
         let deadline = event.scenario.cluster.client_deadline;
         // A gateway has a timeout of its own, and continues a write whose client has disconnected.
-        let has_gateways = event.scenario.workload.etcd.clients > 1;
+        let has_gateways = has_load_at_gateways(event.scenario);
         let deadline = if has_gateways { deadline.max(GATEWAY_REQUEST_TIMEOUT) } else { deadline };
         let Overload { offered_bytes, ended_bytes, goodput_bytes, settling, .. } = *self;
         let ended_bytes = if has_gateways { goodput_bytes } else { ended_bytes };
@@ -764,6 +767,11 @@ fn rate_without_faults(scenario: &Scenario) -> u64 {
 fn segment_rate(Scenario { cluster, disk, .. }: &Scenario) -> u64 {
     let bytes = cluster.options.journal.segment_bytes / 2;
     (bytes * Nanos::secs(1).0).checked_div(disk.latency.1.times(SYNCS_PER_SEGMENT).0).unwrap_or(0)
+}
+
+/// The first client sends no load, so one client of etcd is not enough.
+fn has_load_at_gateways(scenario: &Scenario) -> bool {
+    scenario.workload.etcd.clients > 1
 }
 
 /// The bandwidth of a link between two members in bytes per second; zero if it is unlimited.

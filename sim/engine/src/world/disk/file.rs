@@ -90,7 +90,10 @@ impl File {
                 }
                 Persistence::Torn(bits) => {
                     crash_corruption.torn += 1;
+                    // Otherwise a tear could bring back the old content of a sector that was unreadable.
+                    let unreadable = std::mem::take(&mut self.unreadable);
                     self.write_torn(write.offset, &write.bytes, bits);
+                    self.unreadable = unreadable;
                 }
             }
         }

@@ -16,7 +16,7 @@
 //!
 //! Bytes that were never written read as zeros and are not stored: files are created full of zeros.
 //!
-//! An unreadable sector stays unreadable until any part of it is overwritten.
+//! An unreadable sector stays unreadable until any part of it is overwritten by a write that is not torn.
 //!
 //! A disk that *lies* reports syncs that it does not perform. The next power loss resets the disk to its state at the
 //! beginning of the lie. If the process ends without a power loss first, the lie ends and no data is lost.

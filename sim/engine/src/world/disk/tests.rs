@@ -94,6 +94,15 @@ fn rewriting_an_unreadable_sector_repairs_it() {
 }
 
 #[test]
+fn a_torn_write_does_not_bring_back_an_unreadable_sector() {
+    let mut disk = disk_with_segment();
+    write(&mut disk, 1, 100, bytes(b'a', 10));
+    disk.make_unreadable(SEGMENT, 0, SECTOR_BYTES);
+    disk.simulate_power_loss(|_| Persistence::Torn(0));
+    assert_eq!(disk.read(SEGMENT, 100, 1), Err(DiskError::Io));
+}
+
+#[test]
 fn operations_on_one_file_are_serialised_and_crash_drops_queued_ones() {
     let mut disk = disk_with_segment();
     submit(&mut disk, 1, 1, DiskAction::Write { file: SEGMENT, writes: vec![(100, bytes(b'a', 1))] });
