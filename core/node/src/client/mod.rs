@@ -114,7 +114,6 @@ use rand_chacha::{
     ChaCha8Rng,
     rand_core::{Rng, SeedableRng},
 };
-use reach::ConnectRace;
 use retry_budget::RetryBudget;
 use session::Session;
 use watches::Watches;
@@ -129,7 +128,6 @@ pub struct Client {
     options: ClientOptions,
     cluster: ClusterChoice,
     links: Links,
-    race: Option<ConnectRace>,
     operations: Operations,
     watches: Watches,
     session: Option<Session>,
@@ -191,7 +189,6 @@ impl Client {
         Self {
             cluster: ClusterChoice::new(&addresses),
             links: Links::new(addresses, first, options.try_timeout, now),
-            race: None,
             operations: Operations::default(),
             watches: Watches::default(),
             session: None,
@@ -239,7 +236,7 @@ impl Client {
         self.update_session(context);
         self.update_close(context);
         self.update_links(context);
-        self.update_race(context);
+        self.notice_slow_connection(context);
         self.update_watches(context);
         self.send_ready_operations(context);
         self.drop_unused_links(context);
@@ -274,7 +271,7 @@ impl Client {
             Some(_) => (session.is_idle() && self.operations.first_queued().is_none()).then(|| session.may_expire_at()),
         });
         let link_due = self.links.deadline(!self.operations.is_empty() || self.watches.needs_connection());
-        let link_due = Time::earlier(link_due, self.race_deadline());
+        let link_due = Time::earlier(link_due, self.slow_connection_deadline());
         let request_due = Time::earlier(self.operations.next_timer(), self.watches.deadline());
         Time::earlier(request_due, Time::earlier(session_due, link_due))
     }

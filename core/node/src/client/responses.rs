@@ -213,7 +213,7 @@ impl Client {
             self.cluster.take_chosen_address();
             context.emit_event(ClientEvent::Identified { endpoint, node });
             if is_new {
-                self.consider_endpoint(context, endpoint, node);
+                self.choose_endpoint(context);
             }
             self.learn_addresses(context, members);
             return;
@@ -510,17 +510,11 @@ impl Client {
         if self.links.current() != endpoint {
             return;
         }
-        self.links.record_failure(endpoint, context.now);
         if let Some(connection) = self.links.begin_members_request(endpoint, leader, context.now) {
             context.out.push(ClientOutput::Send { endpoint, request: ClientRequest::new(connection.0, Body::Members) });
         }
-        let redirected = leader.is_some_and(|leader| self.links.redirect(leader));
-        if !redirected {
-            self.links.advance_in_ring();
-        }
-        if self.links.current() != endpoint {
-            context.emit_event(ClientEvent::Moved { to: self.links.current(), redirected });
-        }
+        self.links.record_failure(leader, context.now);
+        self.choose_endpoint(context);
     }
 
     /// Handles a lost connection: every open attempt on it is lost.
@@ -537,9 +531,13 @@ impl Client {
             let wait = self.backoff(failures);
             self.links.connect_not_before(context.now + wait);
             self.switch_endpoint(context, endpoint, None);
+        } else {
+            self.links.end_turn(endpoint);
+            self.choose_endpoint(context);
         }
         if let Some(chosen_address) = self.cluster.take_chosen_address() {
-            self.links.switch_to(&chosen_address);
+            self.links.prefer(&chosen_address);
+            self.choose_endpoint(context);
             self.links.connect_not_before(context.now);
         } else if self.cluster.has_unqueried_endpoints() && self.options.race_after != Nanos::FOREVER {
             // A backoff protects endpoints from repeated attempts. It is not needed here, because some given endpoints

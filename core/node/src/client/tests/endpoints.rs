@@ -448,22 +448,3 @@ fn an_operation_that_has_spent_its_time_waiting_for_a_connection_does_not_move_t
           o0 not done: no member responded in time
     "#]]);
 }
-
-/// While n2 was not a member, n0 responded at n2's address. Then n2 joins again, and becomes the leader.
-#[test]
-fn a_redirect_tries_the_leaders_reported_address_although_another_member_has_responded_there() {
-    let current = EndpointId(0);
-    let reported = EndpointId(1);
-    for is_connected in [false, true] {
-        let mut links = Links::new(addresses(2), current, Nanos::secs(1), Time::ZERO);
-        links.confirm_handshake(reported, Tag(1), NodeId(0));
-        if !is_connected {
-            links.record_disconnect(reported);
-        }
-        links.learn_address(NodeId(2), "a1");
-        links.redirect(NodeId(2));
-        // The open connection leads to n0, so only a new one helps.
-        let expected = if is_connected { (current, Some(reported)) } else { (reported, None) };
-        assert_eq!((links.current(), links.take_reconnect_candidate()), expected);
-    }
-}

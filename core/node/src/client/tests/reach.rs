@@ -18,6 +18,7 @@ fn a_slow_endpoint_is_overtaken_and_dropped_after_a_success() {
         > 50ms pass
           connect e1
           connect e2
+          (Moved { to: EndpointId(1), redirected: false })
         > e2 is up as n2
           (Moved { to: EndpointId(2), redirected: false })
           e2 <- read (1): p0
@@ -43,8 +44,8 @@ fn a_slow_endpoint_takes_over_from_a_member_that_serves_nothing() {
           connect e0
         > 50ms pass
           connect e1
-        > e1 is up as n1
           (Moved { to: EndpointId(1), redirected: false })
+        > e1 is up as n1
           e1 <- read (1): p0
         > e0 is up as n0
           (Moved { to: EndpointId(0), redirected: false })
@@ -54,6 +55,13 @@ fn a_slow_endpoint_takes_over_from_a_member_that_serves_nothing() {
           (Retried { operation: OperationId(0), attempt: 2 })
           e0 <- read (1): p0
     "#]]);
+}
+
+#[test]
+fn a_refused_endpoint_is_tried_again_while_all_others_are_slow() {
+    let mut harness = racing_harness(2);
+    harness.read(0).advance_time(Nanos::millis(50)).advance_time(Nanos::millis(50)).disconnect(1);
+    harness.check(expect![[r#""#]]);
 }
 
 #[test]

@@ -1,4 +1,6 @@
-//! The client's connections: which endpoints are up, which member responds at each, and where the next attempt goes.
+//! The client's connections: which endpoints are up, which member responds at each, and how long it may take.
+
+mod ranking;
 
 use super::{EndpointId, operations::Tag};
 use crate::{
@@ -14,25 +16,16 @@ const TIMEOUT_FACTOR_MAX: u64 = 8;
 /// Maximum number of learned endpoints, which is the maximum size of a cluster.
 const LEARNED_ENDPOINTS_MAX: usize = MEMBERS_MAX;
 
-/// Maximum number of redirects followed in a row without success. After that the next endpoint in the ring is tried.
-const REDIRECTS_MAX: u32 = 2;
-/// If a member seems to have been removed, its endpoint is visited only once in this many laps of the ring.
-const UNLISTED_VISIT_LAPS: u32 = 4;
-
-/// All endpoints, and the one that attempts go to.
-///
-/// The client visits the endpoints in a cycle, the *ring*. A redirect does not change the position in the ring,
-/// and after [`REDIRECTS_MAX`] redirects the client continues in the ring. So each lap visits every endpoint of the
-/// ring, and the client eventually finds the leader, even if nodes report a wrong leader.
+/// All endpoints, and the one that attempts go to. [`ranking`] chooses it.
 ///
 /// The *given* endpoints come from the user. The client adds *learned* endpoints from the member addresses that nodes
 /// report. Those addresses may be wrong, or reachable only by other members, so they never replace the given ones:
 /// - there is at most one learned endpoint for each member, and [`LEARNED_ENDPOINTS_MAX`] in all; a new report
 ///   replaces the member's address;
-/// - a redirect does not lead to an endpoint whose last connection attempt failed; the ring still visits it;
-/// - the ring skips a learned endpoint while a reachable given endpoint is known to lead to the same member;
+/// - a redirect does not lead to an endpoint whose last connection attempt failed; it still gets its turn;
+/// - a learned endpoint gets no turn while a reachable given endpoint is known to lead to the same member;
 /// - a member that is missing from the latest report has probably been removed. Once a connection attempt to
-///   that member has failed, the ring rarely visits its endpoint, and a new member may reuse the endpoint's entry.
+///   that member has failed, its endpoint rarely gets a turn, and a new member may reuse the endpoint's entry.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     /// The given endpoints, then the learned ones.
@@ -40,12 +33,16 @@ pub(super) struct Links {
     given_count: usize,
     /// The endpoint that attempts go to.
     current: EndpointId,
-    /// The position in the ring. Redirects do not change it.
-    ring_position: EndpointId,
-    /// Number of redirects since the last move in the ring, or the last success.
+    /// When the current endpoint was chosen or began to connect, whichever was later.
+    waiting_since: Time,
+    /// The endpoint that has served the latest request, unless it has failed since.
+    serving: Option<EndpointId>,
+    /// The member that the latest redirect or referral has named.
+    leader: Option<NodeId>,
+    /// Number of redirects in a row.
     redirects: u32,
-    /// Number of completed laps of the ring.
-    ring_laps: u32,
+    /// The highest [`Link::turn`] of an endpoint that has not been sent further back.
+    last_turn: u64,
     /// Number of connections that broke or could not be made since a node last responded.
     connection_failures: u32,
     /// No connection is made before this time.
@@ -76,8 +73,12 @@ struct Link {
     is_indirect: bool,
     /// When the connected member first failed a request after it last served a command.
     failing_since: Option<Time>,
-    /// Set if this connection may replace the current one once it is up.
-    switch_condition: Option<SwitchCondition>,
+    /// The endpoint's place in the line of those with equal merit. The lowest comes first.
+    turn: u64,
+    /// Whether the reported leader is worth trying here. A failure ends that.
+    is_suggested: bool,
+    /// Whether the latest connection has taken long to come up.
+    is_slow: bool,
     /// Whether the last connection could not be made, or did not lead to a member of the client's cluster.
     is_unreachable: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
@@ -116,16 +117,10 @@ impl LinkState {
     pub fn is_pending(self) -> bool {
         matches!(self, LinkState::Connecting { .. } | LinkState::Handshaking { .. })
     }
-}
 
-/// The condition under which a pending connection replaces the current one when it is up.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum SwitchCondition {
-    /// The connection was slower than another one, but its member may work while the other member does not. So it
-    /// replaces the current connection unless a request has succeeded in the meantime.
-    UnlessCurrentSucceeds,
-    /// The connection replaces the current one if it leads to this member, which is reported to be the leader.
-    IfMemberIs(NodeId),
+    pub fn is_up(self) -> bool {
+        matches!(self, LinkState::Up { .. })
+    }
 }
 
 /// The result of learning a member's address.
@@ -140,7 +135,7 @@ pub(super) enum LearnResult {
 }
 
 impl Link {
-    fn new(address: String, learned_node: Option<NodeId>, timeout: Nanos) -> Self {
+    fn new(address: String, learned_node: Option<NodeId>, timeout: Nanos, turn: u64) -> Self {
         let state = LinkState::Down;
         let node = learned_node;
         Self {
@@ -153,7 +148,9 @@ impl Link {
             needs_reconnect: false,
             is_indirect: false,
             failing_since: None,
-            switch_condition: None,
+            turn,
+            is_suggested: false,
+            is_slow: false,
             is_unreachable: false,
             members_requested_at: None,
             awaiting_response_since: None,
@@ -173,13 +170,20 @@ impl Link {
 
 impl Links {
     pub fn new(addresses: Vec<String>, current: EndpointId, try_timeout: Nanos, now: Time) -> Self {
+        let given_count = addresses.len();
+        let link = |(position, address)| {
+            let turn = 1 + (position + given_count - current.0) % given_count;
+            Link::new(address, None, try_timeout, turn as u64)
+        };
         Self {
-            given_count: addresses.len(),
-            links: addresses.into_iter().map(|address| Link::new(address, None, try_timeout)).collect(),
+            given_count,
+            links: addresses.into_iter().enumerate().map(link).collect(),
             current,
-            ring_position: current,
+            waiting_since: now,
+            serving: None,
+            leader: None,
             redirects: 0,
-            ring_laps: 0,
+            last_turn: given_count as u64,
             connection_failures: 0,
             connect_at: now,
             try_timeout,
@@ -197,47 +201,23 @@ impl Links {
     pub fn set_state(&mut self, endpoint: EndpointId, state: LinkState) {
         let link = &mut self.links[endpoint.0];
         link.state = state;
-        link.switch_condition = None;
+        link.is_slow = false;
         link.failing_since = None;
     }
 
-    pub fn set_switch_condition(&mut self, endpoint: EndpointId, switch_condition: SwitchCondition) {
-        self.links[endpoint.0].switch_condition = Some(switch_condition);
+    fn endpoints(&self) -> impl Iterator<Item = EndpointId> + use<> {
+        (0..self.links.len()).map(EndpointId)
     }
 
-    pub fn take_switch_condition(&mut self, endpoint: EndpointId) -> Option<SwitchCondition> {
-        self.links[endpoint.0].switch_condition.take()
+    pub fn begin_connecting(&mut self, endpoint: EndpointId, now: Time) {
+        self.set_state(endpoint, LinkState::Connecting { until: now + self.timeout(endpoint) });
+        self.waiting_since = now;
     }
 
-    /// Whether the connection is being set up, and may become the current one.
-    pub fn may_become_current(&self, endpoint: EndpointId) -> bool {
-        let link = &self.links[endpoint.0];
-        link.state.is_pending() && (link.switch_condition.is_some() || self.current_connection().is_none())
-    }
-
-    /// Makes `endpoint` the current one, without changing the position in the ring. If the previous endpoint is still
-    /// connecting, it may take over again later.
-    pub fn make_current(&mut self, endpoint: EndpointId) {
-        if self.state(self.current).is_pending() {
-            self.set_switch_condition(self.current, SwitchCondition::UnlessCurrentSucceeds);
-        }
-        self.current = endpoint;
-    }
-
-    /// The endpoints of the ring that have no connection.
-    pub fn unconnected_endpoints(&self) -> Vec<EndpointId> {
-        let ring = (0..self.links.len()).filter(|position| !self.is_skipped(*position)).map(EndpointId);
-        ring.filter(|endpoint| self.state(*endpoint) == LinkState::Down).collect()
-    }
-
-    /// The endpoints, other than the current one, at which `node` might respond.
-    pub fn endpoints_for_member(&self, node: NodeId) -> Vec<EndpointId> {
-        let is_candidate = |link: &Link| match link.state {
-            LinkState::Up { .. } => link.node == Some(node),
-            _ => link.node.is_none_or(|known| known == node) || link.reported_node == Some(node),
-        };
-        let others = (0..self.links.len()).map(EndpointId).filter(|endpoint| *endpoint != self.current);
-        others.filter(|endpoint| is_candidate(&self.links[endpoint.0])).collect()
+    /// Since when the client has waited for the current endpoint to connect, unless that is known to be slow.
+    pub fn waiting_since(&self) -> Option<Time> {
+        let link = &self.links[self.current.0];
+        (link.state.is_pending() && !link.is_slow).then_some(self.waiting_since)
     }
 
     /// Detects whether the endpoint may be a load balancer, by comparing the address at which `node` has responded with
@@ -248,15 +228,6 @@ impl Links {
         let omits_itself = !members.is_empty() && !members.contains_key(&node);
         link.is_indirect =
             omits_itself || members.iter().any(|(id, address)| (*id == node) != (*address == link.address));
-    }
-
-    /// Records that the member has failed a request. If the endpoint may be a load balancer and the member has been
-    /// failing for `try_timeout`, the connection is marked for replacement, because only a new connection can lead to
-    /// another member.
-    pub fn record_failure(&mut self, endpoint: EndpointId, now: Time) {
-        let link = &mut self.links[endpoint.0];
-        link.needs_reconnect |=
-            link.is_indirect && now.since(*link.failing_since.get_or_insert(now)) >= self.try_timeout;
     }
 
     /// Records that the member has served a command. A successful read does not count, because a member that is cut off
@@ -348,14 +319,6 @@ impl Links {
         &self.links[endpoint.0].address
     }
 
-    /// Makes the endpoint with this address the current one.
-    pub fn switch_to(&mut self, address: &str) {
-        if let Some(position) = self.links.iter().position(|link| link.address == address) {
-            self.current = EndpointId(position);
-            self.ring_position = EndpointId(position);
-        }
-    }
-
     /// Returns whether a request for the members' addresses is pending at `endpoint`, and clears it.
     pub fn take_members_request(&mut self, endpoint: EndpointId) -> bool {
         self.links[endpoint.0].members_requested_at.take().is_some()
@@ -403,7 +366,8 @@ impl Links {
             }
             return LearnResult::Known;
         }
-        let link = Link::new(address.into(), Some(node), self.try_timeout);
+        self.last_turn += 1;
+        let link = Link::new(address.into(), Some(node), self.try_timeout, self.last_turn);
         let is_full = self.links.len() - self.given_count >= LEARNED_ENDPOINTS_MAX;
         let reusable_position =
             || self.links.iter().position(|link| is_full && link.is_unlisted && link.state == LinkState::Down);
@@ -457,16 +421,11 @@ impl Links {
         }
     }
 
-    /// Records a success, which resets the count of redirects. The `latency` of the response adjusts the endpoint's
-    /// timeout: the timeout is halved, but stays at least twice the latency, and at least `try_timeout`. A latency
-    /// above the maximum counts as the maximum, because the client needs one timeout to notice a power loss.
+    /// Records a success. The `latency` of the response adjusts the endpoint's timeout: the timeout is halved, but stays
+    /// at least twice the latency, and at least `try_timeout`. A latency above the maximum counts as the maximum,
+    /// because the client needs one timeout to notice a power loss.
     pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Nanos>) {
-        self.redirects = 0;
-        self.links.iter_mut().for_each(|link| {
-            _ = link
-                .switch_condition
-                .take_if(|switch_condition| *switch_condition == SwitchCondition::UnlessCurrentSucceeds)
-        });
+        self.record_service(endpoint);
         let timeout_max = self.try_timeout.times(TIMEOUT_FACTOR_MAX);
         let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(latency) = latency {
@@ -483,149 +442,10 @@ impl Links {
         }
     }
 
-    /// Moves to the endpoint of `leader`, and returns whether the current endpoint changed. The client stays where it
-    /// is if it knows no reachable endpoint of `leader`, or has reached the limit on redirects.
-    pub fn redirect(&mut self, leader: NodeId) -> bool {
-        if self.links.iter().all(|link| link.node != Some(leader))
-            && let Some(link) = self.links.iter_mut().find(|link| link.reported_node == Some(leader))
-        {
-            // Another member has responded at the leader's reported address, but the leader might have taken that
-            // address by now.
-            match link.state {
-                LinkState::Down => link.node = Some(leader),
-                LinkState::Up { .. } => link.needs_reconnect = true,
-                LinkState::Connecting { .. } | LinkState::Handshaking { .. } => {}
-            }
-        }
-        for link in self.links.iter_mut().filter(|link| link.node == Some(leader)) {
-            link.is_unlisted = false;
-        }
-        let is_reachable_leader = |link: &Link| link.node == Some(leader) && !link.is_unreachable;
-        let leader_endpoint = self.links.iter().position(is_reachable_leader).map(EndpointId);
-        match leader_endpoint.filter(|endpoint| *endpoint != self.current && self.redirects < REDIRECTS_MAX) {
-            Some(endpoint) => {
-                self.current = endpoint;
-                self.redirects += 1;
-                true
-            }
-            None => false,
-        }
-    }
-
-    /// Moves to the next endpoint in the ring that is not the current one.
-    pub fn advance_in_ring(&mut self) {
-        let count = self.links.len();
-        let mut ring = (1..=count).map(|offset| (self.ring_position.0 + offset) % count);
-        let next = ring.find(|position| *position != self.current.0 && !self.is_skipped(*position));
-        // If there is no other endpoint, stay at the current one.
-        let next = next.map_or(self.current, EndpointId);
-        self.ring_laps = self.ring_laps.wrapping_add(u32::from(next.0 <= self.ring_position.0));
-        self.ring_position = next;
-        self.current = self.ring_position;
-        self.redirects = 0;
-    }
-
-    /// Whether the ring skips the endpoint in this lap. It skips only learned endpoints: those whose member seems to be
-    /// gone, and those whose member is also reachable at an endpoint that the user gave.
-    fn is_skipped(&self, position: usize) -> bool {
-        let link = &self.links[position];
-        let given_links = &self.links[..self.given_count];
-        let is_duplicate = || given_links.iter().any(|given| given.node == link.node && !given.is_unreachable);
-        let is_gone = link.is_unlisted && link.is_unreachable && !self.ring_laps.is_multiple_of(UNLISTED_VISIT_LAPS);
-        position >= self.given_count && (is_gone || link.node == link.reported_node && is_duplicate())
-    }
-
     /// The first endpoint that satisfies `matches`, and whose connection is in any state but `Down`.
     pub fn find_active_endpoint(&self, matches: impl Fn(EndpointId) -> bool) -> Option<EndpointId> {
         let mut links = self.links.iter().enumerate();
         let found = links.find(|(position, link)| link.state != LinkState::Down && matches(EndpointId(*position)));
         found.map(|(position, _)| EndpointId(position))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use alloc::{format, vec};
-
-    fn links(given_count: usize) -> Links {
-        let addresses = (0..given_count).map(|position| format!("a{position}")).collect();
-        Links::new(addresses, EndpointId(0), Nanos::secs(1), Time::ZERO)
-    }
-
-    /// Advances `steps` times in the ring, and returns the visited endpoints.
-    fn walk_ring(links: &mut Links, steps: usize) -> Vec<usize> {
-        let mut step = || {
-            links.advance_in_ring();
-            links.current().0
-        };
-        (0..steps).map(|_| step()).collect()
-    }
-
-    #[test]
-    fn learned_endpoints_join_the_ring_unless_a_given_one_belongs_to_the_same_member() {
-        let mut links = links(2);
-        links.confirm_handshake(EndpointId(1), Tag(1), NodeId(1));
-        for node in 0..3 {
-            links.learn_address(NodeId(node), &format!("b{node}"));
-        }
-        // The learned endpoints 2, 3 and 4 belong to n0, n1 and n2. The ring skips endpoint 3, because n1 also responds
-        // at the given endpoint 1.
-        assert_eq!(walk_ring(&mut links, 5), [1, 2, 4, 0, 1]);
-        // If a given endpoint is unreachable, the learned endpoint of the same member is tried.
-        links.set_state(EndpointId(1), LinkState::Connecting { until: Time::ZERO });
-        links.record_disconnect(EndpointId(1));
-        assert_eq!(walk_ring(&mut links, 5), [2, 3, 4, 0, 1]);
-    }
-
-    #[test]
-    fn learned_endpoints_are_limited_in_number_and_never_replace_given_or_confirmed_ones() {
-        let mut links = links(1);
-        assert_eq!(links.learn_address(NodeId(4), "a0"), LearnResult::Known);
-        assert!(
-            links.redirect(NodeId(4)) == (links.current() != EndpointId(0)),
-            "the client is at that endpoint already"
-        );
-        links.confirm_handshake(EndpointId(0), Tag(1), NodeId(0));
-        assert_eq!(links.learn_address(NodeId(5), "a0"), LearnResult::Known);
-        assert!(!links.redirect(NodeId(5)), "the member at this endpoint has identified itself");
-        assert_eq!((links.take_reconnect_candidate(), links.take_reconnect_candidate()), (Some(EndpointId(0)), None));
-        for node in 0..60 {
-            let learned = links.learn_address(NodeId(node), &format!("b{node}"));
-            let expected =
-                if node < 16 { LearnResult::New(EndpointId(1 + usize::from(node))) } else { LearnResult::TooMany };
-            assert_eq!(learned, expected);
-        }
-        assert_eq!(links.learn_address(NodeId(7), "c7"), LearnResult::New(EndpointId(8)), "n7 has moved");
-        assert_eq!(links.learn_address(NodeId(7), "c7"), LearnResult::Known);
-        assert!(links.redirect(NodeId(7)));
-        assert_eq!(links.current(), EndpointId(8));
-    }
-
-    #[test]
-    fn the_endpoint_of_a_removed_member_is_seldom_visited_and_can_be_replaced() {
-        let mut links = links(1);
-        (0..16).for_each(|node| _ = links.learn_address(NodeId(node), &format!("b{node}")));
-        links.record_listed_members(|node| node != NodeId(1));
-        assert_eq!(walk_ring(&mut links, 2), [1, 2], "an unlisted member is visited until connecting fails");
-        links.record_disconnect(EndpointId(2));
-        assert_eq!(walk_ring(&mut links, 4 * 17).iter().filter(|position| **position == 2).count(), 1);
-        assert_eq!(links.learn_address(NodeId(20), "b20"), LearnResult::New(EndpointId(2)));
-        assert_eq!(links.learn_address(NodeId(21), "b21"), LearnResult::TooMany);
-    }
-
-    #[test]
-    fn redirect_loop_does_not_starve_other_endpoints() {
-        let mut links = links(4);
-        (0..4).for_each(|position| links.confirm_handshake(EndpointId(position), Tag(1), NodeId(position as u8)));
-        let mut visited = vec![];
-        for _ in 0..3 {
-            // n0 knows no leader, and every other node redirects to n0.
-            links.advance_in_ring();
-            visited.push(links.current().0);
-            links.redirect(NodeId(0));
-        }
-        assert_eq!(visited, [1, 2, 3]);
-        assert!(!(1..9).all(|hop| links.redirect(NodeId(hop % 2))), "n0 and n1 redirect to each other");
     }
 }
