@@ -92,7 +92,7 @@ impl OutputStats {
             late_heartbeats: registry.counter(
                 "etcd_server_heartbeat_send_failures_total",
                 "Heartbeats that this member has sent late: more than two heartbeat intervals after the previous \
-                 heartbeat",
+                 heartbeat or proposal",
             ),
             snapshot_begun_at: None,
             snapshot_duration: registry.declare(
@@ -140,6 +140,10 @@ impl OutputStats {
                 {
                     self.late_heartbeats.inc();
                 }
+            }
+            // A leader postpones its heartbeat after these messages.
+            Output::Send { message: PeerMessage::Accept { view, .. } | PeerMessage::Chosen { view, .. }, .. } => {
+                self.last_heartbeat = Some((*view, now));
             }
             _ => {}
         }

@@ -19,7 +19,7 @@ const ENUMS: [(&str, &str, &[&str]); 10] = [
     ("StartRejection", "core/node/src/lifecycle/startup/mod.rs", &[]),
     ("DirectoryError", "runtime/server/src/directory/mod.rs", &[]),
     ("JournalError", "core/node/src/journal/error.rs", &[]),
-    ("OpenError", "core/node/src/node/mod.rs", &["Journal"]),
+    ("OpenError", "core/node/src/node/open.rs", &["Journal"]),
     ("ServerError", "runtime/server/src/server.rs", &["Directory", "Open"]),
 ];
 

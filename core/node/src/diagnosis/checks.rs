@@ -53,7 +53,7 @@ const ROOT_CAUSE_CHECKS: &[Check] = &[
     CrossMember(conditions::LEARNER.name, consensus::learner),
     Local(&conditions::NO_LEADER, consensus::no_leader),
     CrossMember("stale-view", consensus::stale_view),
-    CrossMember(conditions::BEHIND.name, consensus::lagging),
+    Local(&conditions::BEHIND, |_| Step::WaitForCatchUp.into()),
     CrossMember(conditions::PEER_UNREACHABLE.name, consensus::partitioned),
     Local(&conditions::COMMITS_STALLED, |_| Step::FixMembers.into()),
 ];

@@ -11,6 +11,7 @@ use crate::{
         Certificate, CopyReport, Expiry, Handshake, Host, MemberState, Relation, Report, ReportedRole, Status, Storage,
         Utilization,
     },
+    replica::peers::thresholds::BEHIND_GRACE,
     time::Nanos,
 };
 use alloc::{
@@ -20,12 +21,8 @@ use alloc::{
     vec::Vec,
 };
 
-/// By how many entries a member may lag and still be up to date. This equals the largest possible window.
-pub const LAG_MAX: u64 = 4096;
-/// A member is reported once it has been behind for this long, so that a burst does not take it out of service.
-const BEHIND_GRACE: Nanos = Nanos::secs(2);
-/// A disk slows all clients down if its p99 sync latency exceeds this.
-pub const SLOW_SYNC: Nanos = Nanos::millis(25);
+pub use crate::replica::peers::thresholds::SLOW_SYNC;
+
 /// A disk without progress for this long has stalled.
 pub const STALL_TIMEOUT: Nanos = Nanos::secs(10);
 /// The percentage of a limit above which a warning begins.
@@ -228,9 +225,11 @@ fn backup_overdue(report: &Report) -> Option<String> {
     let backup = report.usage.backup?;
     let now = report.status.wall_clock_time;
     // A member that is still catching up may not have applied the entries that record later backups.
-    (report.lag? <= LAG_MAX && now > backup.overdue_at?).then(|| match backup.time.is_known() {
-        true => format!("a backup is overdue: the last backup contains the data as of {}", backup.time),
-        false => "a backup is overdue: `ios backup` has not yet stored a backup of this cluster".to_owned(),
+    (report.lag.is_some() && behind(report).is_none() && now > backup.overdue_at?).then(|| {
+        match backup.time.is_known() {
+            true => format!("a backup is overdue: the last backup contains the data as of {}", backup.time),
+            false => "a backup is overdue: `ios backup` has not yet stored a backup of this cluster".to_owned(),
+        }
     })
 }
 

@@ -3,20 +3,17 @@
 
 use super::{
     Diagnosis, LastResort, Observation, Observations, Remedy, Step, addresses,
-    conditions::{BEHIND, LAG_MAX, LEARNER, describe_learner, names, unreachable_peers},
+    conditions::{BEHIND, LEARNER, describe_learner, names, unreachable_peers},
     observations::{Subject, takes_part},
     quarantine,
 };
 use crate::{
     ids::View,
-    message::{Quarantine, Report, ReportedRole, Storage},
+    message::{Quarantine, Report, ReportedRole, Status, Storage},
+    replica::peers::thresholds::POLL_SKEW,
     time::Nanos,
 };
 use alloc::{format, string::String};
-
-/// A learner counts as still copying while its state is this much older than that of the leader. The reports are not
-/// from the same moment, so a smaller difference says nothing.
-const COPY_AGE_MIN: Nanos = Nanos::secs(1);
 
 pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Remedy {
     // A leader without a quorum steps down. So if its own disk works, a quorum still stores its writes.
@@ -114,8 +111,9 @@ fn describe_copy(learner: &Report, newest: &Report) -> Option<String> {
         return Some(format!("has received {percent}% of a snapshot of {} MiB", snapshot.limit.div_ceil(1 << 20)));
     }
     let lag = newest.status.commit_index.0.saturating_sub(learner.status.applied.0);
-    let is_old = newest.status.log_time.since(learner.status.log_time) > COPY_AGE_MIN;
-    let is_copying = learner.status.leader.is_none() || learner.lag.is_none() || lag > LAG_MAX || lag > 0 && is_old;
+    let is_copying = learner.status.leader.is_none()
+        || learner.lag.is_none()
+        || lag > 0 && (BEHIND.describe(learner).is_some() || state_age(&learner.status, &newest.status).is_some());
     is_copying.then(|| format!("is {lag} entries behind"))
 }
 
@@ -165,12 +163,9 @@ pub(super) fn stale_view(subject: &Subject<'_>) -> Option<Diagnosis> {
     Some((description, Step::ReachLeader { leader: leader.node }.into()))
 }
 
-pub(super) fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
-    // The lag is computed here, because a partitioned member does not know the commit index of the others.
-    let highest_commit = subject.other_reports().map(|other| other.status.commit_index.0).max().unwrap_or(0);
-    let lag = highest_commit.saturating_sub(subject.status.applied.0);
-    let description = (lag > LAG_MAX).then(|| format!("it is {lag} entries behind"));
-    Some((description.or_else(|| BEHIND.describe(subject.report))?, Step::WaitForCatchUp.into()))
+/// How much older the state of a member is than the `newest` one, if that is more than the skew of their polls.
+pub(super) fn state_age(member: &Status, newest: &Status) -> Option<Nanos> {
+    Some(newest.log_time.since(member.log_time)).filter(|age| *age > POLL_SKEW)
 }
 
 pub(super) fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {

@@ -3,6 +3,7 @@
 use super::{
     Observations, Problem, Step,
     conditions::{BEHIND, REPAIRING},
+    consensus::state_age,
 };
 use crate::{
     configuration::layout::{Delays, Layout, Progress},
@@ -30,7 +31,7 @@ pub struct ClusterSurvival {
     pub down: BTreeMap<NodeId, &'static str>,
     /// The sync and round-trip times of the members that are not down.
     pub delays: Delays,
-    /// The members that are more than a window behind the leader, each with the age of its state.
+    /// The members whose state is older than the leader's, each with the age of that state.
     pub lags: BTreeMap<NodeId, Nanos>,
     pub heartbeat: Nanos,
     pub election_timeout: Nanos,
@@ -58,9 +59,7 @@ impl ClusterSurvival {
                 Ok(Report { status, host, .. }) => {
                     delays.syncs.insert(id, host.sync_median);
                     delays.round_trips.extend(host.round_trips.iter().map(|(peer, time)| ((id, *peer), *time)));
-                    if status.applied.plus(layout.configuration.window()) < source.status.applied {
-                        lags.insert(id, source.status.log_time.since(status.log_time));
-                    }
+                    lags.extend(state_age(status, &source.status).map(|age| (id, age)));
                 }
                 Err(reason) => _ = down.insert(id, reason),
             }

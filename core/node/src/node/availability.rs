@@ -17,12 +17,11 @@
 use super::Node;
 use crate::{
     batch::Command,
-    ids::{Index, NodeId},
     interface::Output,
-    message::{PeerMessage, Rejection},
-    replica::flow::admission::Request,
+    message::Rejection,
+    replica::{flow::admission::Request, peers::lag::Standing},
     service::Service,
-    time::{Nanos, Time},
+    time::Time,
 };
 use alloc::vec::Vec;
 
@@ -51,92 +50,17 @@ pub struct Unavailability {
     pub has_backlog: bool,
 }
 
-/// How a member's applied index compares with the commit index that the member knows of.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum ApplyProgress {
-    /// The member has just applied a commit index in time.
-    InTime,
-    /// Committed entries wait to be applied, but not for longer than the timeout.
-    Pending,
-    /// A read would time out.
-    Late,
-    /// The client of a write would probably time out as well.
-    VeryLate,
-}
-
-/// What a member knows about itself after an input.
-#[derive(Clone, Copy, Debug)]
-enum MemberState {
-    Leaderless { progress: ApplyProgress },
-    Leader,
-    Follower { progress: ApplyProgress, needs_snapshot: bool },
-}
-
 #[derive(Clone, Debug)]
 pub(super) struct Availability {
     current: Option<Unavailability>,
     has_served: bool,
-    /// Whether the member may have missed a long part of the log. It then has to show that it is up to date, instead of
-    /// being presumed up to date until it is late.
-    must_catch_up: bool,
-    is_very_late: bool,
-    /// How far the log was known to be chosen when the member found its leader. A member that must catch up has to
-    /// apply at least this much. The commit index alone is not enough, because the first message from the leader may
-    /// lack it: `Chosen` has none, and a new leader advertises none until it has recovered.
-    catch_up_index: Index,
-    /// The end of each peer's committed log, as last reported by that peer. Indexed by node id.
-    reported_commit_indexes: [Index; NodeId::LIMIT as usize],
+    standing: Standing,
 }
 
 impl Availability {
     pub fn starting(now: Time) -> Self {
         let current = Some(Unavailability { reason: Unavailable::Starting, since: now, has_backlog: false });
-        Self {
-            current,
-            has_served: false,
-            must_catch_up: true,
-            is_very_late: false,
-            catch_up_index: Index::ZERO,
-            reported_commit_indexes: [Index::ZERO; NodeId::LIMIT as usize],
-        }
-    }
-
-    /// Records how far the sender's log is committed, if `message` says so. The message has not been validated, so the
-    /// report may be false. Each heartbeat of the `leader` therefore corrects a [`Self::catch_up_index`] that is too
-    /// high, which would otherwise keep the member unavailable.
-    #[inline]
-    pub fn observe(&mut self, from: NodeId, message: &PeerMessage, leader: Option<NodeId>) {
-        let prefix = match message {
-            PeerMessage::Hello(hello) => &hello.prefix,
-            PeerMessage::Heartbeat { prefix, .. } => prefix,
-            _ => return,
-        };
-        if let Some(reported) = self.reported_commit_indexes.get_mut(usize::from(from.0)) {
-            *reported = prefix.index;
-        }
-        if leader == Some(from) {
-            self.catch_up_index = self.catch_up_index.min(prefix.index);
-        }
-    }
-
-    /// Called after each input in which the member has a leader. Returns `progress`, except that the member is not in
-    /// time before it has applied what was chosen when it found the leader.
-    #[inline]
-    fn progress_under(
-        &mut self,
-        leader: NodeId,
-        progress: ApplyProgress,
-        applied: Index,
-        highest_chosen: Index,
-    ) -> ApplyProgress {
-        if matches!(self.reason(), Some(Unavailable::Starting | Unavailable::NoLeader)) {
-            self.catch_up_index = highest_chosen.max(self.reported_commit_indexes[usize::from(leader.0)]);
-        }
-        if progress == ApplyProgress::InTime && applied < self.catch_up_index {
-            ApplyProgress::Pending
-        } else {
-            progress
-        }
+        Self { current, has_served: false, standing: Standing::Silent }
     }
 
     fn reason(&self) -> Option<Unavailable> {
@@ -145,43 +69,25 @@ impl Availability {
 
     /// The reason why the member does not forward writes although it has a leader.
     fn reason_to_reject_writes(&self) -> Option<Unavailable> {
-        match self.reason()? {
-            Unavailable::CatchingUp => Some(Unavailable::CatchingUp),
-            Unavailable::Lagging if self.is_very_late => Some(Unavailable::Lagging),
-            Unavailable::Lagging | Unavailable::Starting | Unavailable::NoLeader => None,
-        }
+        self.reason().filter(|_| matches!(self.standing, Standing::VeryLate | Standing::CatchingUp))
     }
 
     #[inline]
-    fn update(&mut self, now: Time, position: MemberState, timeout: impl FnOnce() -> Nanos) {
-        if let Some(Unavailability { reason: Unavailable::NoLeader, since, .. }) = self.current
-            && now.since(since) > timeout()
-        {
-            self.must_catch_up = true;
-        }
-        match position {
-            MemberState::Leader | MemberState::Follower { progress: ApplyProgress::InTime, .. } => {
-                self.must_catch_up = false
-            }
-            MemberState::Follower { needs_snapshot: true, .. } => self.must_catch_up = true,
-            MemberState::Leaderless { .. } | MemberState::Follower { .. } => {}
-        }
-        self.is_very_late = matches!(position, MemberState::Follower { progress: ApplyProgress::VeryLate, .. });
-        let reason = match position {
-            MemberState::Leaderless { .. } if self.has_served => Unavailable::NoLeader,
-            MemberState::Leaderless { .. } => Unavailable::Starting,
-            MemberState::Follower { .. } if self.must_catch_up => Unavailable::CatchingUp,
-            MemberState::Follower { progress: ApplyProgress::Late | ApplyProgress::VeryLate, .. } => {
-                Unavailable::Lagging
-            }
-            MemberState::Leader | MemberState::Follower { .. } => {
+    fn update(&mut self, now: Time, standing: Standing, has_unapplied_entries: bool) {
+        self.standing = standing;
+        let reason = match standing {
+            Standing::Current => {
                 self.current = None;
                 self.has_served = true;
                 return;
             }
+            Standing::Late | Standing::VeryLate => Unavailable::Lagging,
+            Standing::CatchingUp => Unavailable::CatchingUp,
+            Standing::Silent if self.has_served => Unavailable::NoLeader,
+            Standing::Silent => Unavailable::Starting,
         };
         let since = self.current.map_or(now, |period| period.since);
-        let has_backlog = !matches!(position, MemberState::Leaderless { progress: ApplyProgress::InTime });
+        let has_backlog = has_unapplied_entries || standing != Standing::Silent;
         self.current = Some(Unavailability { reason, since, has_backlog });
     }
 }
@@ -198,21 +104,13 @@ impl<S: Service> Node<S> {
 
     /// Called after each input. If the member has just fallen behind, its waiting clients are sent to the leader.
     #[inline]
-    pub(super) fn update_availability(&mut self, out: &mut Vec<Output>, progress: ApplyProgress) {
+    pub(super) fn update_availability(&mut self, out: &mut Vec<Output>) {
+        self.replica.update_standing(self.now, self.applied);
         let member = &self.replica.member;
-        let position = if !self.participates() {
-            MemberState::Leaderless { progress }
-        } else if member.paxos().is_leader() {
-            MemberState::Leader
-        } else if let Some(leader) = member.forwarding_target() {
-            let highest_chosen = member.paxos().highest_chosen();
-            let progress = self.availability.progress_under(leader, progress, self.applied, highest_chosen);
-            MemberState::Follower { progress, needs_snapshot: self.replica.catch_up.lacks_state(member) }
-        } else {
-            MemberState::Leaderless { progress }
-        };
+        let reaches_leader = member.paxos().is_leader() || member.forwarding_target().is_some();
+        let standing = if self.participates() && reaches_leader { member.standing() } else { Standing::Silent };
         let previous_reason = self.availability.reason_to_reject_writes();
-        self.availability.update(self.now, position, || member.timeout());
+        self.availability.update(self.now, standing, self.applied < member.paxos().known_commit_index());
         let reason = self.availability.reason_to_reject_writes();
         if reason.is_some() && reason != previous_reason {
             let keeps_urgent = reason == Some(Unavailable::Lagging);
@@ -246,67 +144,30 @@ impl<S: Service> Node<S> {
 mod tests {
     use super::*;
 
-    const TIMEOUT: Nanos = Nanos(10);
-    const LEADERLESS: MemberState = MemberState::Leaderless { progress: ApplyProgress::InTime };
-    const IN_TIME: MemberState = MemberState::Follower { progress: ApplyProgress::InTime, needs_snapshot: false };
-    const PENDING: MemberState = MemberState::Follower { progress: ApplyProgress::Pending, needs_snapshot: false };
-    const LATE: MemberState = MemberState::Follower { progress: ApplyProgress::Late, needs_snapshot: false };
-
-    /// Runs a member that starts at time 0 through `steps`. Each step has a time, a position, and the expected reason.
-    fn check(steps: &[(u64, MemberState, Option<Unavailable>)]) -> Availability {
+    #[test]
+    fn a_period_of_unavailability_outlasts_changes_of_its_reason() {
         let mut availability = Availability::starting(Time(0));
-        for (time, position, expected) in steps {
-            availability.update(Time(*time), *position, || TIMEOUT);
-            assert_eq!(availability.reason(), *expected, "at time {time}");
-        }
-        availability
-    }
-
-    #[test]
-    fn restarted_member_is_unavailable_until_it_applies_a_commit_index_in_time() {
-        let availability = check(&[
-            (1, LEADERLESS, Some(Unavailable::Starting)),
-            (2, PENDING, Some(Unavailable::CatchingUp)),
-            (20, LATE, Some(Unavailable::CatchingUp)),
-        ]);
-        assert_eq!(availability.current.unwrap().since, Time(0));
-        check(&[(2, PENDING, Some(Unavailable::CatchingUp)), (3, IN_TIME, None), (4, PENDING, None)]);
-    }
-
-    #[test]
-    fn lagging_member_forwards_writes_until_it_is_very_late() {
-        let lagging = Some(Unavailable::Lagging);
-        let very_late = MemberState::Follower { progress: ApplyProgress::VeryLate, needs_snapshot: false };
-        assert_eq!(check(&[(1, IN_TIME, None), (20, LATE, lagging)]).reason_to_reject_writes(), None);
-        assert_eq!(check(&[(1, IN_TIME, None), (50, very_late, lagging)]).reason_to_reject_writes(), lagging);
-    }
-
-    #[test]
-    fn member_serves_at_once_after_a_short_election_but_not_after_a_partition() {
-        let leaderless = (5, LEADERLESS, Some(Unavailable::NoLeader));
-        check(&[(1, IN_TIME, None), leaderless, (15, PENDING, None)]);
-        check(&[(1, IN_TIME, None), leaderless, (16, PENDING, Some(Unavailable::CatchingUp))]);
-        check(&[(1, IN_TIME, None), leaderless, (16, MemberState::Leader, None)]);
-    }
-
-    #[test]
-    fn lagging_member_still_has_a_backlog_after_it_loses_its_leader() {
-        let late_and_leaderless = MemberState::Leaderless { progress: ApplyProgress::Late };
-        for (position, has_backlog) in [(LEADERLESS, false), (late_and_leaderless, true)] {
-            let availability = check(&[(1, IN_TIME, None), (20, position, Some(Unavailable::NoLeader))]);
-            assert_eq!(availability.current.unwrap().has_backlog, has_backlog);
+        let steps = [
+            (1, Standing::Silent, Some((Unavailable::Starting, 0)), false),
+            (2, Standing::CatchingUp, Some((Unavailable::CatchingUp, 0)), true),
+            (3, Standing::Current, None, false),
+            (4, Standing::Late, Some((Unavailable::Lagging, 4)), false),
+            (5, Standing::VeryLate, Some((Unavailable::Lagging, 4)), true),
+            (6, Standing::Silent, Some((Unavailable::NoLeader, 4)), false),
+        ];
+        for (time, standing, expected, rejects_writes) in steps {
+            availability.update(Time(time), standing, false);
+            assert_eq!(availability.current.map(|period| (period.reason, period.since.0)), expected);
+            assert_eq!(availability.reason_to_reject_writes().is_some(), rejects_writes, "at time {time}");
         }
     }
 
     #[test]
-    fn member_that_falls_behind_is_lagging_until_it_needs_a_snapshot() {
-        let needs_snapshot = MemberState::Follower { progress: ApplyProgress::Late, needs_snapshot: true };
-        check(&[
-            (1, IN_TIME, None),
-            (20, LATE, Some(Unavailable::Lagging)),
-            (30, needs_snapshot, Some(Unavailable::CatchingUp)),
-            (40, LATE, Some(Unavailable::CatchingUp)),
-            (50, IN_TIME, None),
-        ]);
+    fn a_member_without_a_leader_has_a_backlog_only_if_it_has_unapplied_entries() {
+        let mut availability = Availability::starting(Time(0));
+        for has_unapplied_entries in [false, true] {
+            availability.update(Time(1), Standing::Silent, has_unapplied_entries);
+            assert_eq!(availability.current.unwrap().has_backlog, has_unapplied_entries);
+        }
     }
 }

@@ -93,11 +93,11 @@ impl<S: Service> Node<S> {
         let is_quiet = self.now.since(self.digests.unchanged_since.1) >= interval;
         let is_urgent = schedule.is_urgent && self.now >= self.digests.urgent_waits_until;
         // A received snapshot is ahead of the state until it is installed.
-        let is_snapshot_encoded = self.snapshotter.is_none() && self.started_snapshot_revision <= revision;
+        let is_snapshot_encoded = self.snapshots.taking.is_none() && self.snapshots.started_revision <= revision;
         let has_unchecked_snapshot = self
             .digests
             .revision
-            .is_none_or(|digest_revision| is_snapshot_encoded && digest_revision < self.started_snapshot_revision);
+            .is_none_or(|digest_revision| is_snapshot_encoded && digest_revision < self.snapshots.started_revision);
         let is_due = is_quiet || is_urgent || has_unchecked_snapshot;
         if is_due && self.phase == Phase::Running && !self.wants_to_execute() && self.begin_digest() {
             self.digests.urgent_waits_until = self.now + Nanos(interval.0 / URGENT_DIGESTS_PER_INTERVAL);

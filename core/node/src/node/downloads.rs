@@ -98,10 +98,10 @@ impl Downloads {
 
 impl<S: Service> Node<S> {
     /// The snapshot that this node offers for a backup. A node that is stopping offers none: such a node no longer
-    /// updates `durable_snapshot_revision`, so it might report the wrong revision.
+    /// updates the durable revision, so it might report the wrong revision.
     pub fn durable_snapshot(&self) -> Option<DurableSnapshot> {
         let meta = *self.journal.snapshot().filter(|_| self.phase == Phase::Running)?;
-        Some(DurableSnapshot { meta, revision: self.durable_snapshot_revision })
+        Some(DurableSnapshot { meta, revision: self.snapshots.durable_revision })
     }
 
     /// Offers a snapshot that covers everything up to `index_min`, if there is one, and begins its download.
@@ -152,7 +152,7 @@ impl<S: Service> Node<S> {
 
     fn snapshot_response(&self, tag: u64, newest: Option<DurableSnapshot>) -> ClientResponse {
         let snapshot = newest.map(Box::new);
-        let in_memory = self.memory_snapshots.last().map_or(0, MemorySnapshot::encoded_bytes);
+        let in_memory = self.snapshots.in_memory.last().map_or(0, MemorySnapshot::encoded_bytes);
         ClientResponse::Snapshot {
             tag,
             snapshot,

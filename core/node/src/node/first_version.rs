@@ -20,7 +20,7 @@
 use super::Node;
 use crate::{
     caller::Caller,
-    replica::flow::RevisionRaise,
+    replica::flow::control::{ControlEntry, OwnRequests, Purpose},
     service::{Service, origin::Origin},
 };
 use alloc::vec;
@@ -32,7 +32,7 @@ impl<S: Service> Node<S> {
         if self.replica.member.binary_version().is_none() {
             return;
         }
-        self.replica.revision_raise.take_if(|raise| raise.is_first_entry);
+        self.replica.set_control_entry(Purpose::FirstVersion, None);
         let origin = self.origin();
         let service = self.machine.service();
         let is_new = origin == Origin::Empty && service.revision().0 == 0 && self.machine.capacities().is_empty();
@@ -41,9 +41,8 @@ impl<S: Service> Node<S> {
             && version > service.version()
             && let Some(request) = service.request_to_raise_version(version)
         {
-            let raise =
-                RevisionRaise { origin, caller: Caller::ANONYMOUS, requests: vec![request], is_first_entry: true };
-            self.replica.revision_raise = Some(raise);
+            let requests = OwnRequests { origin, caller: Caller::ANONYMOUS, requests: vec![request] };
+            self.replica.set_control_entry(Purpose::FirstVersion, Some(ControlEntry::Requests(requests)));
         }
     }
 }

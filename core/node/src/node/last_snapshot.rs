@@ -15,16 +15,16 @@ use alloc::vec::Vec;
 impl<S: Service> Node<S> {
     /// When to stop waiting for the current write of the shutdown snapshot.
     pub(super) fn shutdown_snapshot_deadline(&self) -> Option<Time> {
-        let progressed_at = self.shutdown_snapshot_progress_at.filter(|_| self.snapshotter.is_some())?;
+        let progressed_at = self.snapshots.shutdown_progress_at.filter(|_| self.snapshots.taking.is_some())?;
         Some(progressed_at + self.config.options.election_timeout + self.journal.transfer_time())
     }
 
     /// Begins, continues or finishes the shutdown snapshot.
     pub(super) fn advance_shutdown_snapshot(&mut self, out: &mut Vec<Output>) {
-        if self.shutdown_snapshot_progress_at.is_none() || self.journal.is_finalizing_snapshot() {
+        if self.snapshots.shutdown_progress_at.is_none() || self.journal.is_finalizing_snapshot() {
             return;
         }
-        if self.snapshotter.is_none() {
+        if self.snapshots.taking.is_none() {
             // The finalized snapshot may be one received from a peer, which this node will not install any more.
             let finalized = self.journal.take_finalized_snapshot();
             if let Some(meta) = finalized.filter(|meta| meta.index <= self.applied) {
@@ -35,15 +35,15 @@ impl<S: Service> Node<S> {
             let newest = finalized.as_ref().or(self.journal.snapshot()).map_or(Index::ZERO, |meta| meta.index);
             let can_write = self.journal.can_write_snapshots() && !self.journal.is_storage_unavailable();
             if self.applied <= newest || !can_write || self.replica.member.paxos().has_lost_state() {
-                return self.shutdown_snapshot_progress_at = None;
+                return self.snapshots.shutdown_progress_at = None;
             }
-            self.shutdown_snapshot_progress_at = Some(self.now);
+            self.snapshots.shutdown_progress_at = Some(self.now);
             self.begin_snapshot(out, self.applied);
         } else if self.journal.wants_block() {
-            self.shutdown_snapshot_progress_at = Some(self.now);
+            self.snapshots.shutdown_progress_at = Some(self.now);
             self.write_next_block(out);
         } else if self.shutdown_snapshot_deadline().is_some_and(|deadline| deadline <= self.now) {
-            self.shutdown_snapshot_progress_at = None;
+            self.snapshots.shutdown_progress_at = None;
             self.cancel_snapshot();
         }
     }

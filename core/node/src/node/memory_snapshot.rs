@@ -91,17 +91,22 @@ impl<S: Service> Node<S> {
     /// Whether a snapshot is being encoded in memory. The state supports one snapshot at a time, so none is written to
     /// disk meanwhile.
     pub(super) fn is_encoding_in_memory(&self) -> bool {
-        self.memory_snapshots.last().is_some_and(MemorySnapshot::is_encoding)
+        self.snapshots.in_memory.last().is_some_and(MemorySnapshot::is_encoding)
     }
 
     pub(super) fn memory_snapshot_covering(&self, index_min: Index) -> Option<DurableSnapshot> {
-        self.memory_snapshots.iter().rev().find_map(MemorySnapshot::offer).filter(|offer| offer.meta.index >= index_min)
+        self.snapshots
+            .in_memory
+            .iter()
+            .rev()
+            .find_map(MemorySnapshot::offer)
+            .filter(|offer| offer.meta.index >= index_min)
     }
 
     /// Frees the complete snapshots that nobody is downloading.
     pub(super) fn free_unused_memory_snapshots(&mut self) {
-        for position in 0..self.memory_snapshots.len() {
-            let offer = self.memory_snapshots[position].offer();
+        for position in 0..self.snapshots.in_memory.len() {
+            let offer = self.snapshots.in_memory[position].offer();
             if offer.is_some_and(|offer| self.downloads.last_use_of(&offer.meta).is_none()) {
                 self.end_memory_snapshot(position, MemorySnapshotStage::Freeing);
             }
@@ -111,18 +116,19 @@ impl<S: Service> Node<S> {
     /// Begins a snapshot of the current state, as soon as older ones are no longer in the way. The client repeats its
     /// request.
     pub(super) fn request_memory_snapshot(&mut self, out: &mut Vec<Output>) -> Result<(), Rejection> {
-        if self.memory_snapshots.pop_if(|newest| matches!(newest.stage, MemorySnapshotStage::OutOfMemory)).is_some() {
+        if self.snapshots.in_memory.pop_if(|newest| matches!(newest.stage, MemorySnapshotStage::OutOfMemory)).is_some()
+        {
             return Err(Rejection::Invalid(NO_MEMORY.to_string()));
         }
         self.free_unused_memory_snapshots();
         // The state supports one pass at a time. So a second pass that a client has abandoned must give way.
-        if let Some(newest) = self.memory_snapshots.last()
+        if let Some(newest) = self.snapshots.in_memory.last()
             && matches!(newest.stage, MemorySnapshotStage::SecondPass { .. })
             && self.is_idle(newest)
         {
-            self.end_memory_snapshot(self.memory_snapshots.len() - 1, MemorySnapshotStage::Freeing);
+            self.end_memory_snapshot(self.snapshots.in_memory.len() - 1, MemorySnapshotStage::Freeing);
         }
-        if self.memory_snapshots.iter().any(|older| !matches!(older.stage, MemorySnapshotStage::Ready)) {
+        if self.snapshots.in_memory.iter().any(|older| !matches!(older.stage, MemorySnapshotStage::Ready)) {
             return Ok(());
         }
         // Only a blocked disk needs this. On a full disk, a snapshot in progress soon fails and is abandoned anyway.
@@ -130,7 +136,7 @@ impl<S: Service> Node<S> {
             self.abandon_snapshot(out);
             self.journal.abandon_snapshot(out);
         }
-        if self.snapshotter.is_some() || self.incoming.is_some() || self.restored.is_some() {
+        if self.snapshots.taking.is_some() || self.snapshots.incoming.is_some() || self.snapshots.restored.is_some() {
             return Ok(());
         }
         self.check_state_hash();
@@ -142,7 +148,7 @@ impl<S: Service> Node<S> {
         let meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };
         let offer = DurableSnapshot { meta, revision: self.machine.revision() };
         let stage = MemorySnapshotStage::Encoding(snapshotter);
-        self.memory_snapshots.push(MemorySnapshot { offer, blocks: Some(Vec::new()), used_at: self.now, stage });
+        self.snapshots.in_memory.push(MemorySnapshot { offer, blocks: Some(Vec::new()), used_at: self.now, stage });
         Ok(())
     }
 
@@ -152,7 +158,7 @@ impl<S: Service> Node<S> {
 
     /// Ends the encoding of the snapshot at `position`, if it is in progress, and continues with `stage`.
     fn end_memory_snapshot(&mut self, position: usize, stage: MemorySnapshotStage) {
-        let snapshot = &mut self.memory_snapshots[position];
+        let snapshot = &mut self.snapshots.in_memory[position];
         if snapshot.is_encoding() {
             self.machine.snapshot_end();
         }
@@ -162,8 +168,8 @@ impl<S: Service> Node<S> {
     /// A block for a client. `None` if the client has to start again.
     pub(super) fn memory_snapshot_block(&mut self, meta: &SnapshotMeta, number: u64) -> Option<Bytes> {
         let has_block = |offer: DurableSnapshot| offer.meta == *meta && number < meta.blocks();
-        let position = self.memory_snapshots.iter().position(|snapshot| snapshot.offer().is_some_and(has_block))?;
-        let snapshot = &mut self.memory_snapshots[position];
+        let position = self.snapshots.in_memory.iter().position(|snapshot| snapshot.offer().is_some_and(has_block))?;
+        let snapshot = &mut self.snapshots.in_memory[position];
         let block = match &mut snapshot.stage {
             MemorySnapshotStage::SecondPass { latest: Some((encoded, block)), .. } if *encoded == number => {
                 block.clone()
@@ -190,15 +196,15 @@ impl<S: Service> Node<S> {
     /// Encodes or frees one block of each snapshot, and abandons those that are unused or need too much memory.
     #[inline]
     pub(super) fn advance_memory_snapshots(&mut self) {
-        if self.memory_snapshots.is_empty() {
+        if self.snapshots.in_memory.is_empty() {
             return;
         }
         // Newer snapshots get their memory first.
         let mut free_bytes = (self.config.options.limits.snapshot_memory_bytes as u64)
             .checked_sub(self.state_bytes())
             .or((self.machine.service().snapshot_overhead() == 0).then_some(0));
-        for position in (0..self.memory_snapshots.len()).rev() {
-            let held_bytes = self.memory_snapshots[position].held_bytes();
+        for position in (0..self.snapshots.in_memory.len()).rev() {
+            let held_bytes = self.snapshots.in_memory[position].held_bytes();
             self.advance_memory_snapshot(position, free_bytes);
             free_bytes = free_bytes.map(|bytes| bytes.saturating_sub(held_bytes));
         }
@@ -207,10 +213,10 @@ impl<S: Service> Node<S> {
     /// `free_bytes` is the memory for the blocks, or `None` if even the overhead of the encoding does not fit.
     fn advance_memory_snapshot(&mut self, position: usize, free_bytes: Option<u64>) {
         let can_write_again = !self.journal.is_storage_unavailable();
-        let snapshot = &self.memory_snapshots[position];
+        let snapshot = &self.snapshots.in_memory[position];
         let is_too_large = Some(snapshot.held_bytes()) > free_bytes;
         let is_unused = self.is_idle(snapshot) && self.downloads.last_use_of(&snapshot.offer.meta).is_none();
-        let snapshot = &mut self.memory_snapshots[position];
+        let snapshot = &mut self.snapshots.in_memory[position];
         match snapshot.stage {
             MemorySnapshotStage::Encoding(_) | MemorySnapshotStage::SecondPass { .. } if free_bytes.is_none() => {
                 snapshot.blocks = None;
@@ -227,7 +233,7 @@ impl<S: Service> Node<S> {
             MemorySnapshotStage::Freeing => {
                 let freed_block = snapshot.blocks.as_mut().and_then(Vec::pop);
                 if freed_block.is_none() {
-                    self.memory_snapshots.remove(position);
+                    self.snapshots.in_memory.remove(position);
                 }
             }
             _ if is_unused || is_too_large => self.end_memory_snapshot(position, MemorySnapshotStage::Freeing),
@@ -238,7 +244,7 @@ impl<S: Service> Node<S> {
     /// Encodes the next block of the first pass.
     fn encode_memory_block(&mut self) {
         let Some(MemorySnapshot { offer: DurableSnapshot { meta, .. }, blocks, used_at, stage }) =
-            self.memory_snapshots.last_mut()
+            self.snapshots.in_memory.last_mut()
         else {
             return;
         };

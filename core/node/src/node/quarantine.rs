@@ -42,7 +42,7 @@ impl<S: Service> Node<S> {
             None => self.journal.ticket(),
         };
         self.phase = if is_stopping { Phase::Stopping } else { Phase::Quarantined };
-        self.shutdown_snapshot_progress_at = None;
+        self.snapshots.shutdown_progress_at = None;
         self.availability = Availability::starting(self.now);
         self.quarantine = Some((reason, Some(ticket)));
         self.is_execution_deferred = false;

@@ -20,7 +20,7 @@
 use super::Node;
 use crate::{
     ids::Revision,
-    replica::flow::RevisionRaise,
+    replica::flow::control::{ControlEntry, OwnRequests, Purpose},
     service::{
         Service,
         origin::{first_number_from_clock, floor_for_revision},
@@ -50,7 +50,7 @@ impl<S: Service> Node<S> {
             self.replica.are_proposals_blocked = true;
         }
         let origin = self.origin();
-        self.replica.revision_raise =
-            requests.map(|(caller, requests)| RevisionRaise { origin, caller, requests, is_first_entry: false });
+        let entry = requests.map(|(caller, requests)| ControlEntry::Requests(OwnRequests { origin, caller, requests }));
+        self.replica.set_control_entry(Purpose::RevisionFloor, entry);
     }
 }

@@ -107,14 +107,14 @@ impl<S: Service> Node<S> {
     /// The approximate bytes of memory that the node holds for data: its state and history, and whatever snapshots need
     /// in addition. A driver may lend the rest of [the limit](crate::Limits::snapshot_memory_bytes) to clients.
     pub fn data_bytes(&self) -> u64 {
-        self.state_bytes() + self.memory_snapshots.iter().map(MemorySnapshot::held_bytes).sum::<u64>()
+        self.state_bytes() + self.snapshots.in_memory.iter().map(MemorySnapshot::held_bytes).sum::<u64>()
     }
 
     /// [`Node::data_bytes`] without the blocks of the snapshots in memory.
     pub(super) fn state_bytes(&self) -> u64 {
         let own = self.machine.service();
-        let incoming = self.incoming.as_ref().and_then(Incoming::service);
-        let restored = self.restored.as_ref().map(|(machine, _)| machine.service());
+        let incoming = self.snapshots.incoming.as_ref().and_then(Incoming::service);
+        let restored = self.snapshots.restored.as_ref().map(|(machine, _)| machine.service());
         let states: u64 = [Some(own), incoming, restored].into_iter().flatten().map(bytes_of).sum();
         states + own.snapshot_overhead()
     }
@@ -127,9 +127,11 @@ impl<S: Service> Node<S> {
     // ---- Taking a snapshot.
 
     pub(super) fn reorder_snapshot_if_memory_is_short(&mut self, out: &mut Vec<Output>) {
-        if self.snapshotter.is_some() && self.machine.service().snapshot_overhead() > self.free_snapshot_memory() / 2 {
+        if self.snapshots.taking.is_some()
+            && self.machine.service().snapshot_overhead() > self.free_snapshot_memory() / 2
+        {
             Output::emit_limit_reached(out, Limit::SnapshotMemoryBytes);
-            if self.may_reorder_snapshot {
+            if self.snapshots.may_reorder {
                 self.machine.service_mut().reorder_snapshot();
             }
         }
@@ -138,7 +140,7 @@ impl<S: Service> Node<S> {
     /// Whether the execution of batches has to wait until the snapshot in progress has freed some memory.
     #[inline]
     pub(super) fn is_waiting_for_snapshot_memory(&self) -> bool {
-        self.snapshotter.is_some()
+        self.snapshots.taking.is_some()
             && self.phase == Phase::Running
             && self.machine.service().snapshot_overhead() > self.free_snapshot_memory()
     }
@@ -150,12 +152,12 @@ impl<S: Service> Node<S> {
         // A member without a state has nothing to drop.
         let has_state = self.applied > Index::ZERO;
         let free_bytes = self.free_snapshot_memory();
-        match &mut self.incoming {
+        match &mut self.snapshots.incoming {
             Some(Incoming::Restoring(restorer)) => {
                 let is_valid = restorer.feed(block).is_ok();
                 if has_state && bytes_of(restorer.service()) > free_bytes {
                     Output::emit_limit_reached(out, Limit::SnapshotMemoryBytes);
-                    self.incoming = Some(Incoming::Storing);
+                    self.snapshots.incoming = Some(Incoming::Storing);
                 }
                 is_valid
             }
@@ -166,10 +168,10 @@ impl<S: Service> Node<S> {
 
     /// Takes the next step with a snapshot whose blocks are all durable. Returns false if the snapshot is invalid.
     pub(super) fn continue_restore(&mut self, out: &mut Vec<Output>, meta: &SnapshotMeta) -> bool {
-        if matches!(self.incoming, Some(Incoming::Storing)) {
+        if matches!(self.snapshots.incoming, Some(Incoming::Storing)) {
             self.drop_state(out, meta.index);
         }
-        match &mut self.incoming {
+        match &mut self.snapshots.incoming {
             Some(Incoming::Loading(_, reads)) if reads.next < meta.blocks() => {
                 while reads.requested_until < meta.blocks().min(reads.next + BLOCKS_READ_AHEAD) {
                     self.journal.read_partial_block(reads.requested_until, out);
@@ -192,18 +194,18 @@ impl<S: Service> Node<S> {
         self.applied = Index::ZERO;
         self.memory_checks.state_hash = self.machine.state_hash();
         let restorer = Restorer::begin(&self.machine, &self.config.configuration);
-        self.incoming = Some(Incoming::Loading(restorer, BlockReads::default()));
+        self.snapshots.incoming = Some(Incoming::Loading(restorer, BlockReads::default()));
     }
 
     /// Whether the node is loading the snapshot `meta`, and waits for the disk to read this block.
     pub(super) fn is_loading_block(&self, meta: &SnapshotMeta, number: u64) -> bool {
-        let Some(Incoming::Loading(_, reads)) = &self.incoming else { return false };
+        let Some(Incoming::Loading(_, reads)) = &self.snapshots.incoming else { return false };
         self.journal.partial_snapshot() == Some(meta) && (reads.next..reads.requested_until).contains(&number)
     }
 
     /// Handles the result of a read for which [`Node::is_loading_block`] is true.
     pub(super) fn load_block(&mut self, out: &mut Vec<Output>, number: u64, read: BlockRead) {
-        let Some(Incoming::Loading(restorer, reads)) = &mut self.incoming else { return };
+        let Some(Incoming::Loading(restorer, reads)) = &mut self.snapshots.incoming else { return };
         match read {
             BlockRead::Done(block) => drop(reads.arrived.insert(number, block)),
             BlockRead::Failed => return self.journal.read_partial_block(number, out),

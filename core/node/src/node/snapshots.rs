@@ -18,28 +18,69 @@ use super::{
 use crate::{
     configuration::feature_level::LARGE_CAPACITY_FEATURE_LEVEL,
     history::ConfigurationHistory,
-    ids::Index,
+    ids::{Index, Revision},
     interface::{FileId, NodeEvent, Output},
     journal::{BlockRead, SnapshotMeta},
     limits::Limit,
     outline::LogComparison,
     replica::{Replica, catch_up::snapshot::SnapshotEvent},
     service::{
-        Service,
+        Machine, Service,
         snapshot::{Restorer, Snapshotter},
     },
+    time::Time,
 };
 use alloc::vec::Vec;
+
+/// The snapshots that a node is taking, receiving or keeping in memory.
+#[derive(Clone, Debug)]
+pub(super) struct Snapshots<S> {
+    /// Encodes the snapshot that is being taken, if there is one.
+    pub taking: Option<Snapshotter>,
+    /// Whether that snapshot may be [reordered](super::snapshot_memory).
+    pub may_reorder: bool,
+    /// While a shutdown waits for its [snapshot](super::last_snapshot): when that snapshot last made progress.
+    pub shutdown_progress_at: Option<Time>,
+    /// From the oldest to the newest. Only the newest can be unfinished.
+    pub in_memory: Vec<MemorySnapshot>,
+    /// The state that is being restored from a peer's snapshot.
+    pub incoming: Option<Incoming<S>>,
+    /// The restored state once it is complete, while its snapshot is being finalized (made durable).
+    pub restored: Option<(Machine<S>, ConfigurationHistory)>,
+    /// The revision of the latest durable snapshot.
+    pub durable_revision: Revision,
+    /// The revision of the snapshot that is being taken, or of the received snapshot that is being finalized.
+    pub started_revision: Revision,
+    /// The largest size of the service's history of revisions since a snapshot was last begun, requested or restored.
+    peak_history_bytes: u64,
+}
+
+impl<S> Snapshots<S> {
+    /// `revision` is that of the snapshot on the disk.
+    pub fn new(revision: Revision, history_bytes: u64) -> Self {
+        Self {
+            taking: None,
+            may_reorder: false,
+            shutdown_progress_at: None,
+            in_memory: Vec::new(),
+            incoming: None,
+            restored: None,
+            durable_revision: revision,
+            started_revision: revision,
+            peak_history_bytes: history_bytes,
+        }
+    }
+}
 
 impl<S: Service> Node<S> {
     /// Whether a snapshot or compaction can continue without any input.
     pub(super) fn has_snapshot_work(&self) -> bool {
         let is_running = self.phase == Phase::Running;
         is_running && self.replica.catch_up.wants_compaction(&self.replica.member)
-            || self.snapshotter.is_some()
+            || self.snapshots.taking.is_some()
                 && self.journal.wants_block()
-                && (is_running || self.shutdown_snapshot_progress_at.is_some())
-            || self.memory_snapshots.iter().any(MemorySnapshot::has_work)
+                && (is_running || self.snapshots.shutdown_progress_at.is_some())
+            || self.snapshots.in_memory.iter().any(MemorySnapshot::has_work)
     }
 
     /// Requests a snapshot after the service has compacted much of its history. Without a new snapshot, a restart would
@@ -49,12 +90,12 @@ impl<S: Service> Node<S> {
     pub(super) fn check_history_size(&mut self) {
         let service = self.machine.service();
         let history_bytes = service.history_size();
-        self.peak_history_bytes = self.peak_history_bytes.max(history_bytes);
-        let discarded_bytes = self.peak_history_bytes - history_bytes;
+        self.snapshots.peak_history_bytes = self.snapshots.peak_history_bytes.max(history_bytes);
+        let discarded_bytes = self.snapshots.peak_history_bytes - history_bytes;
         if discarded_bytes >= self.config.options.snapshot_growth
             && discarded_bytes >= service.size().saturating_add(history_bytes) / 2
         {
-            self.peak_history_bytes = history_bytes;
+            self.snapshots.peak_history_bytes = history_bytes;
             self.replica.catch_up.request_snapshot(self.applied);
         }
     }
@@ -85,15 +126,15 @@ impl<S: Service> Node<S> {
         }
         self.replica.catch_up.begin_snapshot(&self.replica.member);
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
-        self.may_reorder_snapshot = self.history.feature_level() >= LARGE_CAPACITY_FEATURE_LEVEL;
-        self.started_snapshot_revision = self.machine.revision();
-        self.peak_history_bytes = self.machine.service().history_size();
+        self.snapshots.may_reorder = self.history.feature_level() >= LARGE_CAPACITY_FEATURE_LEVEL;
+        self.snapshots.started_revision = self.machine.revision();
+        self.snapshots.peak_history_bytes = self.machine.service().history_size();
         let hashes = (
             snapshotter.state_hash(),
             self.replica.member.log().hash_at(index).expect("the state is in the log's range"),
         );
         self.journal.start_snapshot(index, hashes, self.config.options.snapshot_block, out);
-        self.snapshotter = Some(snapshotter);
+        self.snapshots.taking = Some(snapshotter);
         out.push(Output::Event(NodeEvent::SnapshotBegun { index }));
     }
 
@@ -101,7 +142,7 @@ impl<S: Service> Node<S> {
     /// size for this member.
     pub(super) fn is_too_small_for_state(&self) -> bool {
         let options = &self.config.options;
-        let received = self.incoming.as_ref().and_then(Incoming::service);
+        let received = self.snapshots.incoming.as_ref().and_then(Incoming::service);
         let largest_bytes = received.map_or(0, bytes_of).max(bytes_of(self.machine.service()));
         // A voter that was down may have missed the entry that excluded it from the cluster's capacity.
         let receives_too_much = || {
@@ -113,15 +154,15 @@ impl<S: Service> Node<S> {
     }
 
     pub(super) fn cancel_snapshot(&mut self) {
-        self.snapshotter = None;
-        self.memory_snapshots.iter_mut().filter(|snapshot| snapshot.is_encoding()).for_each(MemorySnapshot::free);
+        self.snapshots.taking = None;
+        self.snapshots.in_memory.iter_mut().filter(|snapshot| snapshot.is_encoding()).for_each(MemorySnapshot::free);
         self.machine.snapshot_end();
     }
 
     /// Abandons the snapshot that was being taken or received, because the disk has not stored it.
     pub(super) fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         self.cancel_snapshot();
-        self.incoming = None;
+        self.snapshots.incoming = None;
         self.with_context(out, |replica, context| replica.catch_up.abort_snapshot_transfer(context));
     }
 
@@ -135,7 +176,7 @@ impl<S: Service> Node<S> {
             replica.catch_up.continue_receiving_snapshot(context, &replica.member)
         });
         if !self.replica.catch_up.has_snapshot_transfer() {
-            self.incoming = None;
+            self.snapshots.incoming = None;
         }
         if let Some(index) = self.journal.advance_repairs(self.now, self.applied) {
             self.replica.catch_up.request_snapshot(index);
@@ -149,7 +190,7 @@ impl<S: Service> Node<S> {
     /// Encodes the next block of the snapshot that is being taken, or finalizes the snapshot after its last block.
     pub(super) fn write_next_block(&mut self, out: &mut Vec<Output>) {
         self.reorder_snapshot_if_memory_is_short(out);
-        let Some(snapshotter) = &mut self.snapshotter else { return };
+        let Some(snapshotter) = &mut self.snapshots.taking else { return };
         if !self.journal.wants_block() {
             return;
         }
@@ -163,7 +204,7 @@ impl<S: Service> Node<S> {
         if pending_bytes > 0 && !gathers {
             self.journal.write_blocks(self.now, out);
         } else if snapshotter.is_finished() {
-            self.snapshotter = None;
+            self.snapshots.taking = None;
             self.journal.finalize_snapshot();
         } else if added.is_none() {
             Output::emit_limit_reached(out, Limit::SnapshotKeysPerStep);
@@ -184,7 +225,7 @@ impl<S: Service> Node<S> {
             is_valid = self.journal.partial_snapshot() == Some(&meta) && self.continue_restore(out, &meta);
         }
         if !is_valid {
-            self.incoming = None;
+            self.snapshots.incoming = None;
             self.with_context(out, |replica, context| replica.catch_up.abort_snapshot_transfer(context));
         }
     }
@@ -195,24 +236,24 @@ impl<S: Service> Node<S> {
     fn begin_restore(&mut self) {
         self.cancel_snapshot();
         self.free_unused_memory_snapshots();
-        self.restored = None;
-        self.incoming = Some(Incoming::Restoring(Restorer::begin(&self.machine, &self.config.configuration)));
+        self.snapshots.restored = None;
+        self.snapshots.incoming = Some(Incoming::Restoring(Restorer::begin(&self.machine, &self.config.configuration)));
     }
 
     /// Returns whether the blocks make up the state that `meta` describes, and that state may replace this member's.
     #[inline(never)]
     pub(super) fn finish_restore(&mut self, out: &mut Vec<Output>, meta: &SnapshotMeta) -> bool {
-        let restorer = self.incoming.take().and_then(Incoming::into_restorer);
+        let restorer = self.snapshots.incoming.take().and_then(Incoming::into_restorer);
         let restored = restorer.and_then(|restorer| restorer.finish(meta.index, meta.state_hash).ok());
-        self.restored = restored.filter(|(_, history)| {
+        self.snapshots.restored = restored.filter(|(_, history)| {
             history.feature_level() <= self.config.options.level && self.check_history(out, meta, history)
         });
-        if let Some((machine, history)) = &self.restored {
-            self.started_snapshot_revision = machine.revision();
+        if let Some((machine, history)) = &self.snapshots.restored {
+            self.snapshots.started_revision = machine.revision();
             self.journal.require_feature_level(history.feature_level());
             self.journal.finalize_snapshot();
         }
-        self.restored.is_some()
+        self.snapshots.restored.is_some()
     }
 
     /// Returns false if the log behind a received snapshot contradicts this member's log. If the logs cannot be
@@ -232,11 +273,11 @@ impl<S: Service> Node<S> {
     /// it is installed. In any case, the log up to the snapshot's index can be compacted.
     #[inline(never)]
     fn snapshot_finalized(&mut self, out: &mut Vec<Output>, meta: &SnapshotMeta) {
-        self.durable_snapshot_revision = self.started_snapshot_revision;
-        if let Some((machine, history)) = self.restored.take().filter(|_| meta.index > self.applied) {
+        self.snapshots.durable_revision = self.snapshots.started_revision;
+        if let Some((machine, history)) = self.snapshots.restored.take().filter(|_| meta.index > self.applied) {
             self.machine = machine;
             self.history = history.clone();
-            self.peak_history_bytes = self.machine.service().history_size();
+            self.snapshots.peak_history_bytes = self.machine.service().history_size();
             self.watches.observe_changes(self.machine.service());
             self.applied = meta.index;
             self.memory_checks.state_hash = meta.state_hash;

@@ -1,11 +1,14 @@
 //! Tests that inspect the internals of a running node, and helpers that the tests of the replica use for the same
 //! purpose.
 
-use super::*;
+use super::{execution::LONG_ITERATION_STEPS, open::check_recovered, *};
 use crate::{
+    ids::View,
+    journal::Recovered,
     message::{Admin, ClientRequest, ClientResponse, ReadMode, Rejection},
     ram::cluster::RamCluster,
     service::tape::RecordingService,
+    time::Nanos,
 };
 use bytes::Bytes;
 

@@ -3,7 +3,16 @@
 //! The other parts get `&Member`, never `&mut Member`. So only the handlers of [`Replica`](super::Replica) change these
 //! facts.
 
-use super::{election::peer_paces::Paces, identity::links::table::Links, leader::Leader, membership::epochs::Epochs};
+use super::{
+    election::timer::BULK_GRACE_TIMEOUTS,
+    identity::links::table::Links,
+    leader::Leader,
+    membership::epochs::Epochs,
+    peers::{
+        lag::{CommitTimes, OwnStanding},
+        table::Peers,
+    },
+};
 use crate::{
     configuration::role,
     copies::Trust,
@@ -27,7 +36,9 @@ pub struct Member {
     pub(super) followed_leader: Option<NodeId>,
     pub(super) links: Links,
     pub(super) epochs: Epochs,
-    pub(super) paces: Paces,
+    pub(super) peers: Peers,
+    pub(super) commit_times: CommitTimes,
+    pub(crate) own_standing: OwnStanding,
     /// Whether the data directory may lack votes, because it is a copy.
     pub(super) trust: Trust,
 }
@@ -175,8 +186,14 @@ impl Member {
         self.members().without(self.id)
     }
 
+    /// How often the replica looks for requests to retry, and the shortest wait for a response.
     pub(super) fn retry_interval(&self) -> Nanos {
-        retry_interval(&self.options)
+        self.options.heartbeat.times(2)
+    }
+
+    /// How long bulk data counts as contact with a peer.
+    pub(crate) fn bulk_grace_period(&self) -> Nanos {
+        self.options.election_timeout.times(BULK_GRACE_TIMEOUTS)
     }
 
     pub(super) fn not_leader_rejection(&self) -> Rejection {
@@ -194,9 +211,4 @@ impl Member {
     pub(super) fn commit_index(&self) -> Index {
         self.log().commit_index()
     }
-}
-
-/// How long to wait for a peer's response before a request is retried.
-pub(super) fn retry_interval(options: &Options) -> Nanos {
-    options.heartbeat.times(2)
 }

@@ -10,6 +10,7 @@
 //! | [`reads`] | [`Reads`] | linearizable reads, and leases |
 //! | [`catch_up`] | [`CatchUp`] | fetching batches, snapshots, eviction and compaction |
 //! | [`membership`] | [`Epochs`] | changes of the configuration, and learners |
+//! | [`peers`] | [`Peers`], [`CommitTimes`] | how fast the members are, and how far they are behind |
 //! | [`identity`] | [`Links`], [`PeerEvidence`], [`Confirmation`] | the handshake and the bootstrap; copied data directories, forks and
 //! diverged states |
 //!
@@ -41,8 +42,8 @@ mod identity;
 mod leader;
 mod member;
 mod membership;
+pub(crate) mod peers;
 pub mod reads;
-mod recent_max;
 mod replication;
 mod timers;
 pub mod step_context;
@@ -61,9 +62,8 @@ use crate::{
     time::{Expiries, Time},
 };
 use catch_up::CatchUp;
-use election::{Election, peer_paces::Paces, timer::ElectionEvent};
+use election::{Election, timer::ElectionEvent};
 use flow::{
-    RevisionRaise,
     admission::ExecutionTime,
     expiry_guard::ExecutionDelay,
     forwarding::Forwards,
@@ -72,6 +72,10 @@ use flow::{
 use identity::{PeerEvidence, confirmation::Confirmation, copies::challenge_received, links::table::Links};
 use member::{Member, Role};
 use membership::{epochs::Epochs, is_from_later_epoch, may_process};
+use peers::{
+    lag::{CommitTimes, OwnStanding},
+    table::Peers,
+};
 use rand_chacha::ChaCha8Rng;
 use reads::{
     Reads,
@@ -98,8 +102,6 @@ pub struct Replica {
     /// The last batch that had commands or changed the revision, and when it was executed.
     pub(crate) last_write: (Index, Time),
     execution_delay: ExecutionDelay,
-    /// Set by the node while the revision is below its floor. A leader then proposes this instead of client requests.
-    pub(crate) revision_raise: Option<RevisionRaise>,
     /// Set by the node while a leader must propose nothing, for example because committed batches pile up while their
     /// execution waits for a snapshot.
     pub(crate) are_proposals_blocked: bool,
@@ -132,11 +134,13 @@ impl Replica {
             id: config.node,
             incarnation,
             options: options.clone(),
+            commit_times: CommitTimes::new(paxos.log().commit_index()),
             paxos,
             followed_leader: None,
             links,
             epochs: Epochs::new(is_removed),
-            paces: Paces::default(),
+            peers: Peers::default(),
+            own_standing: OwnStanding::starting(now),
             trust: if options.is_copy { Trust::Unconfirmed } else { Trust::Intact },
         };
         let mut replica = Self {
@@ -153,7 +157,6 @@ impl Replica {
             last_write: (Index::ZERO, now),
             execution_delay: ExecutionDelay::new(last_stored),
             peer_evidence: PeerEvidence::new(votes),
-            revision_raise: None,
             are_proposals_blocked: false,
             fault: None,
             quarantine_reason: None,
@@ -192,11 +195,11 @@ impl Replica {
             }
             return context.ignore(reason);
         }
-        if let PeerMessage::HeartbeatAck { view, prefix, .. } = message
-            && let Some(leader) = self.member.paxos.leader_mut()
-            && *view == leader.view
-        {
-            leader.acks.entry(from).or_default().reported_commit_index = prefix.index;
+        if let PeerMessage::Heartbeat { prefix, .. } | PeerMessage::HeartbeatAck { prefix, .. } = message {
+            self.member.peers.record_commit_index(from, prefix.index, context.now);
+            if self.member.followed_leader == Some(from) {
+                self.member.own_standing.limit_catch_up(prefix.index);
+            }
         }
         if let Some(prefix) = received.take_prefix()
             && self.detect_fork(context, from, self.member.links.linked_disk(from), prefix)
@@ -380,7 +383,7 @@ impl Replica {
                     let vote = acceptance.into_vote(context.journal);
                     let Proposal { view, index, digest } = vote.proposal();
                     context.emit_event(NodeEvent::Accepted { view, index, digest });
-                    self.peer_evidence.record_own_acceptance(index);
+                    self.peer_evidence.record_own_acceptance(view, index, coordinator);
                     self.requests.record_durable(index, context.now);
                     if coordinator == self.member.id {
                         self.accepted_received(context, vote);
@@ -429,7 +432,7 @@ impl Replica {
 
     /// Whether [`Replica::end_iteration`] has something to do now.
     pub fn wants_iteration(&self, now: Time, expiries: &Expiries) -> bool {
-        self.next_proposal(now, expiries).is_some()
+        self.next_proposal_at(now, expiries) == Some(now)
             || self.replication.wants_to_announce_chosen()
             || self.reads.wants_confirming_heartbeat(&self.member)
             || self.forwards.wants_to_send(now)
@@ -455,15 +458,6 @@ impl Replica {
     /// The fault that forces this node to stop, if there is one.
     pub fn take_fault(&mut self) -> Option<Fault> {
         self.fault.take()
-    }
-
-    /// The members that a leader reports as [far behind](crate::message::Report::lagging).
-    pub(crate) fn lagging_members(&self, now: Time) -> NodeSet {
-        let member = &self.member;
-        let is_behind =
-            |id| member.paxos.leader().is_some_and(|leader| election::eligibility::is_far_behind(member, leader, id));
-        let others = member.quorums().members().without(member.id);
-        others.iter().filter(|id| !replication::delegation::is_healthy(member, now, *id) || is_behind(*id)).collect()
     }
 
     /// Number of commands that wait to be proposed.

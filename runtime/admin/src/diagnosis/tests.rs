@@ -566,10 +566,14 @@ fn state_divergence_is_blamed_on_the_minority_or_on_both_sides_of_a_tie() {
 }
 
 #[test]
-fn a_member_is_behind_when_others_are_far_ahead() {
+fn a_member_is_behind_by_time_and_not_by_the_number_of_entries() {
     let far_ahead = |report: &mut Report| report.status.commit_index = Index(20_000);
-    let diagnostics = diagnostics_for(&[member(0, far_ahead), member(1, |report| report.status.applied = Index(9))]);
-    assert!(matches!(&diagnostics[..], [(true, text)] if text.contains("19991 entries behind")), "{diagnostics:?}");
+    let diagnostics_after = |seconds| {
+        diagnostics_for(&[member(0, far_ahead), member(1, |report| report.behind_for = Nanos::secs(seconds))])
+    };
+    assert_eq!(diagnostics_after(2), []);
+    let diagnostics = diagnostics_after(3);
+    assert!(matches!(&diagnostics[..], [(true, text)] if text.contains("to serve reads for 3s")), "{diagnostics:?}");
 }
 
 #[test]

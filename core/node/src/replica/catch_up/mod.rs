@@ -24,7 +24,8 @@ mod sources;
 
 use super::{
     Replica,
-    member::{Member, Role},
+    member::Member,
+    peers::{avoidance::AvoidedPeers, lag::Standing, thresholds::AVOID_SOURCE_TIMEOUTS},
     step_context::{StepContext, is_backlogged},
 };
 use crate::{
@@ -48,8 +49,6 @@ use retention::Retention;
 use snapshot::{Snapshots, offer_snapshot};
 use sources::FetchSearch;
 
-/// How long the ring skips a member that was slow to report that it has nothing, in election timeouts.
-const SLOW_PEER_SKIP_TIMEOUTS: u64 = 16;
 /// The maximum fetch timeout, in election timeouts.
 const FETCH_TIMEOUT_MAX: u64 = 4;
 
@@ -84,11 +83,11 @@ pub(crate) struct Fetches {
     /// The [`ring_distance`](peers::ring_distance) of the last member that returned no entries. Reset to zero when a
     /// fetch advances the commit index. See [`CatchUp::next_fetch_source`].
     ring_position: u8,
-    /// The time until which the ring skips each slow member. Without this, missing batches would pile up during each
-    /// wait for that member, and the member that finally sends them all at once would overload its link.
-    skipped_until: BTreeMap<NodeId, Time>,
-    /// A response is overdue after this time or after the retry interval, whichever is longer. The value is twice the
-    /// time that the last response took.
+    /// The slow members that the ring skips. Without this, missing batches would pile up during each wait for such a
+    /// member, and the member that finally sends them all at once would overload its link.
+    slow_sources: AvoidedPeers,
+    /// A response is overdue after this time or after [`Member::retry_timeout`], whichever is longer. The value is
+    /// twice the time that the last response took.
     fetch_timeout: Nanos,
     search: FetchSearch,
 }
@@ -231,11 +230,10 @@ impl CatchUp {
     fn next_fetch_source(&mut self, member: &Member, now: Time) -> Option<NodeId> {
         let sources = self.idle_sources(member);
         let step = |node: &NodeId| ring_rank(member, *node);
-        let Fetches { skipped_until: skipped, ring_position, .. } = &mut self.fetches;
-        skipped.retain(|_, until| now < *until);
-        let ahead = sources.iter().filter(|node| step(node) > *ring_position && !skipped.contains_key(node));
+        let Fetches { slow_sources, ring_position, .. } = &mut self.fetches;
+        let ahead = sources.iter().filter(|node| step(node) > *ring_position && !slow_sources.contains(*node, now));
         ahead.min_by_key(step).or_else(|| {
-            skipped.clear();
+            slow_sources.clear();
             sources.iter().min_by_key(step)
         })
     }
@@ -265,7 +263,7 @@ impl CatchUp {
     pub(super) fn retry_fetch(&mut self, context: &mut StepContext, member: &Member) {
         if let Some(peer) = self.fetches.awaited_peer
             && let sent_at = self.fetches.outstanding[&peer].sent_at
-            && context.now.since(sent_at) >= self.fetches.fetch_timeout.max(member.retry_interval())
+            && context.now.since(sent_at) >= self.fetches.fetch_timeout.max(member.retry_timeout(peer))
             && !self.probe_if_in_flight(context, member, peer, sent_at)
         {
             self.fetches.awaited_peer = None;
@@ -313,8 +311,8 @@ impl Replica {
         if first == Index::ZERO || last < first {
             return context.ignore(Ignored::OutOfRange);
         }
-        if matches!(self.member.paxos.role(), Role::Leader(leader) if leader.committed_a_timeout_ago(first)) {
-            self.member.links.record_lag(from, context.now);
+        if self.member.standing_at(from, first.minus(1), context.now) != Standing::Current {
+            self.member.peers.record_catching_up(from, context.now);
         }
         self.catch_up.retention.batches_requested(context.now, from, first, self.member.log());
         if first <= self.member.log().base() {
@@ -416,10 +414,8 @@ impl Replica {
                 self.catch_up.advance_ring(&self.member, from);
             }
             if round_trip > expected.max(self.member.options.heartbeat) {
-                self.catch_up
-                    .fetches
-                    .skipped_until
-                    .insert(from, context.now + self.member.timeout().times(SLOW_PEER_SKIP_TIMEOUTS));
+                let until = context.now + self.member.timeout().times(AVOID_SOURCE_TIMEOUTS);
+                self.catch_up.fetches.slow_sources.avoid(from, until);
             }
         }
     }
@@ -428,9 +424,10 @@ impl Replica {
     pub(super) fn set_own_repair_target(&mut self, context: &mut StepContext) {
         if let Some((view, commit_index)) = self.member.paxos.answer_repair() {
             self.member.paxos.set_repair_target(view, commit_index);
-            let incomplete_until = self.member.paxos.incomplete_until();
-            if let Some(leader) = self.member.paxos.leader_mut() {
-                leader.raise_fill_until(incomplete_until);
+            if let Some(until) = self.member.paxos.incomplete_until()
+                && let Some(leader) = self.member.paxos.leader_mut()
+            {
+                leader.control.fill_until(until);
             }
             self.after_commit(context);
         }

@@ -128,7 +128,7 @@ impl CatchUp {
     /// request, to show that it is alive.
     pub(crate) fn retry_omitted_batches(&mut self, context: &mut StepContext, member: &Member) {
         let Some((peer, sent_at)) = self.omitted.pending else { return };
-        if context.now.since(sent_at) >= member.retry_interval()
+        if context.now.since(sent_at) >= member.retry_timeout(peer)
             && !self.probe_if_in_flight(context, member, peer, sent_at)
         {
             return self.request_omitted_batches(context, member);

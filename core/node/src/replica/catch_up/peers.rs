@@ -19,7 +19,7 @@ pub(super) fn fetch_sources(member: &Member) -> NodeSet {
     } else {
         member.commit_index().next()
     };
-    let has_needed = |id: &NodeId| member.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
+    let has_needed = |id: &NodeId| member.peers.commit_index(*id) >= needed;
     voters.union(member.links.learner_ids().iter().filter(has_needed).collect())
 }
 

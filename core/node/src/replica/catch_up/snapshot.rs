@@ -503,7 +503,7 @@ impl Replica {
         if above == Index::ZERO || above.0 >= u64::MAX / 2 {
             return context.ignore(Ignored::OutOfRange);
         }
-        self.member.links.record_lag(from, context.now);
+        self.member.peers.record_catching_up(from, context.now);
         self.member.paxos.observe_commit_index(above);
         if context.journal.snapshot().is_none_or(|meta| meta.index < above) {
             self.catch_up.request_snapshot(above);
@@ -522,7 +522,7 @@ impl Replica {
 
     /// Handles a request for block `next`.
     pub(crate) fn snapshot_acked(&mut self, context: &mut StepContext, from: NodeId, meta: SnapshotMeta, next: u64) {
-        self.member.links.record_lag(from, context.now);
+        self.member.peers.record_catching_up(from, context.now);
         let Some(&newest) = context.journal.snapshot() else { return };
         // A request for an outdated snapshot pins the newest one. Otherwise this member might replace its snapshot each
         // time before the peer has responded to the offer.

@@ -2,8 +2,9 @@
 //!
 //! A member cannot tell from one transfer whether the source is slow or its own link is. So if a transfer takes long,
 //! the member requests a *sample* from another peer while the transfer goes on: one block of that peer's snapshot, or
-//! the batches that it is fetching anyway. It switches only if the sample shows that the peer is [`SPEEDUP_MIN`] times
-//! as fast. If the member's own link is the bottleneck, the sample is as slow as the transfer, and nothing changes.
+//! the batches that it is fetching anyway. It switches only if the sample shows that the peer is
+//! [`FASTER_SOURCE_FACTOR`] times as fast. If the member's own link is the bottleneck, the sample is as slow as the
+//! transfer, and nothing changes.
 //!
 //! Samples take bandwidth, so only a few are in flight, and a peer is sampled less often the slower it is. They use the
 //! ordinary requests, so a peer needs no support for them.
@@ -22,19 +23,20 @@ use super::{CatchUp, fetch::Fetch, peers::ring_rank};
 use crate::{
     ids::{Index, NodeId, NodeSet},
     journal::SnapshotMeta,
-    replica::{member::Member, step_context::StepContext},
+    replica::{
+        member::Member,
+        peers::{
+            avoidance::AvoidedPeers,
+            thresholds::{AVOID_SAMPLE_FACTOR, AVOID_SAMPLE_TIMEOUTS, FASTER_SOURCE_FACTOR},
+        },
+        step_context::StepContext,
+    },
     time::{Nanos, Time},
 };
 use alloc::collections::BTreeMap;
 
-/// A peer replaces the source if it is at least this many times as fast.
-const SPEEDUP_MIN: u64 = 4;
 /// The maximum number of samples in flight. With two, one slow peer does not delay the discovery of a fast one.
 const SAMPLES_MAX: usize = 2;
-/// The pause before a peer is sampled again, as a multiple of the time that its sample took.
-const SAMPLE_PAUSE_FACTOR: u64 = 64;
-/// The shortest such pause, in election timeouts.
-const SAMPLE_PAUSE_TIMEOUTS: u64 = 8;
 /// Measured times below the heartbeat interval divided by this number are rounded up, because they say more about
 /// scheduling than about a link.
 const RESOLUTION_DIVISOR: u64 = 10;
@@ -47,7 +49,7 @@ fn sample_time(member: &Member, measured: Nanos) -> Nanos {
 }
 
 fn pause_after_sample(member: &Member, sample_time: Nanos) -> Nanos {
-    sample_time.times(SAMPLE_PAUSE_FACTOR).max(member.timeout().times(SAMPLE_PAUSE_TIMEOUTS))
+    sample_time.times(AVOID_SAMPLE_FACTOR).max(member.timeout().times(AVOID_SAMPLE_TIMEOUTS))
 }
 
 // ---- Snapshots.
@@ -103,7 +105,7 @@ impl MeasurementPeriod {
     /// A lower bound on the source's time per block. It is zero if this member's disk is the bottleneck.
     fn block_time(&self, now: Time) -> Nanos {
         let length = now.since(self.start);
-        if self.idle.times(SPEEDUP_MIN) > length {
+        if self.idle.times(FASTER_SOURCE_FACTOR) > length {
             return Nanos::ZERO;
         }
         // One more block may have nearly arrived.
@@ -190,7 +192,7 @@ impl SnapshotSearch {
                 && !matches!(sample.stage, SampleStage::Measured { valid_until, .. } if valid_until <= now)
         });
         let source_block_time = self.period.block_time(now);
-        let speedup = SPEEDUP_MIN << self.switches.min(u32::BITS);
+        let speedup = FASTER_SOURCE_FACTOR << self.switches.min(u32::BITS);
         let is_beatable = source_block_time > sample_time(member, Nanos::ZERO).times(speedup);
         if !is_beatable || source_block_time.times(missing) < member.timeout() {
             self.period = MeasurementPeriod::starting_at(now);
@@ -233,8 +235,7 @@ pub(super) struct FetchSearch {
     /// The index that this member wants to reach. If it has not reached it by `next_sample_at`, it requests a sample.
     target_index: Index,
     next_sample_at: Time,
-    /// For each peer, the earliest time at which it may be sampled again.
-    paused_until: BTreeMap<NodeId, Time>,
+    recently_sampled: AvoidedPeers,
     /// The peer that has proved much faster. All fetches go to that peer until it fails to deliver.
     pub(super) faster_peer: Option<NodeId>,
 }
@@ -264,14 +265,14 @@ impl CatchUp {
         let response_time = context.now.since(sent_at).max(Nanos(self.fetches.fetch_timeout.0 / 2));
         let sample_chunks = chunks.min(SAMPLE_CHUNKS_MAX);
         let source_time = Nanos(response_time.0 / u64::from(chunks)).times(sample_chunks.into());
-        if source_time <= sample_time(member, Nanos::ZERO).times(SPEEDUP_MIN) {
+        if source_time <= sample_time(member, Nanos::ZERO).times(FASTER_SOURCE_FACTOR) {
             return;
         }
-        let is_due = |peer: &NodeId| search.paused_until.get(peer).is_none_or(|until| *until <= context.now);
+        let is_due = |peer: &NodeId| !search.recently_sampled.contains(*peer, context.now);
         let candidates = self.idle_sources(member);
         let Some(peer) = candidates.iter().filter(is_due).min_by_key(|peer| ring_rank(member, *peer)) else { return };
         self.fetches.search.next_sample_at = context.now + member.timeout();
-        self.fetches.search.paused_until.insert(peer, context.now + pause_after_sample(member, Nanos::ZERO));
+        self.fetches.search.recently_sampled.avoid(peer, context.now + pause_after_sample(member, Nanos::ZERO));
         self.send_fetch(context, member, peer, to, sample_chunks, Some(source_time));
     }
 
@@ -286,8 +287,8 @@ impl CatchUp {
     pub(super) fn evaluate_sample(&mut self, member: &Member, now: Time, peer: NodeId, has_batches: bool) -> bool {
         let Fetch { sent_at, source_time, .. } = self.fetches.outstanding[&peer];
         let peer_time = sample_time(member, now.since(sent_at));
-        let is_faster = has_batches && source_time.is_some_and(|time| peer_time.times(SPEEDUP_MIN) < time);
-        self.fetches.search.paused_until.insert(peer, now + pause_after_sample(member, peer_time));
+        let is_faster = has_batches && source_time.is_some_and(|time| peer_time.times(FASTER_SOURCE_FACTOR) < time);
+        self.fetches.search.recently_sampled.avoid(peer, now + pause_after_sample(member, peer_time));
         if is_faster {
             self.fetches.search.faster_peer = Some(peer);
         } else {

@@ -39,7 +39,7 @@
 //! (H12), so every phase 1 quorum still includes a member that remembers its promise.
 //!
 //! A slow disk must not count as stalled. So the time allowed for a write grows with its size, and with the
-//! [pace](super::pace) of the fastest quorum. Within that time, the leader steps down only if its own disk lags a vote
+//! [pace](crate::replica::peers) of the fastest quorum. Within that time, the leader steps down only if its own disk lags a vote
 //! timeout behind the disks of the other members.
 //!
 //! # Silence that is not a failure
@@ -196,10 +196,10 @@ impl Election {
     pub(super) fn has_follower_quorum(&self, member: &Member, leader: &Leader, now: Time) -> bool {
         // A new leader gets extra time. Its followers may still be syncing their promises, and on a slow disk those are
         // queued behind their promises to a rival candidate. That is over once a quorum has acknowledged a heartbeat.
-        let followers: NodeSet = leader.acks.iter().filter(|(_, ack)| ack.number > 0).map(|(node, _)| *node).collect();
+        let followers: NodeSet = leader.acks.keys().copied().collect();
         let is_new = !member.quorums().has_phase2_quorum(followers.with(member.id))
             && now.since(leader.elected_at) + member.options.election_timeout < member.vote_timeout().times(2);
-        is_new || now < self.timer.busy_until() || is_acknowledged_by_quorum(member, leader, now)
+        is_new || now < self.timer.busy_until() || is_acknowledged_by_quorum(member, now)
     }
 }
 
@@ -213,11 +213,7 @@ impl Replica {
         let grace = self.member.bulk_grace_period();
         self.catch_up.record_bulk_activity(now, peer);
         self.forwards.bulk_activity_at = now;
-        if let Some(leader) = self.member.paxos.leader_mut()
-            && let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace)
-        {
-            ack.last_contact_at = now;
-        }
+        self.member.peers.record_bulk_data(peer, grace, now);
         match self.member.paxos.role() {
             Role::Follower if self.member.followed_leader == Some(peer) => {
                 self.election.observe(context, ElectionEvent::BulkDataMoved)
@@ -242,10 +238,12 @@ impl Replica {
 }
 
 /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within the response timeout.
-pub(crate) fn is_acknowledged_by_quorum(member: &Member, leader: &Leader, now: Time) -> bool {
-    let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.last_contact_at) < member.response_timeout());
-    let acked: NodeSet = recent.map(|(node, _)| *node).collect();
-    member.quorums().has_phase2_quorum(acked.with(member.id))
+pub(crate) fn is_acknowledged_by_quorum(member: &Member, now: Time) -> bool {
+    is_acknowledged_within(member, member.response_timeout(), now)
+}
+
+pub(super) fn is_acknowledged_within(member: &Member, period: Nanos, now: Time) -> bool {
+    member.quorums().has_phase2_quorum(member.peers.heard_within(period, now).with(member.id))
 }
 
 /// Whether the disk is stalled, which means one of the following:
@@ -278,14 +276,13 @@ pub(super) fn is_disk_lagging(
     requests: &RequestQueue,
     withheld: &WithheldEffects,
 ) -> bool {
-    let Some(leader) = member.paxos.leader() else { return false };
     // A withheld acceptance alone does not prove that the index is unsynced. A proposal that was reassigned from
     // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
     // already durable.
     let is_unsynced = |index| index > requests.durable() && withheld.holds_acceptance(index);
     let is_late = |since| context.now.since(since + context.journal.time_behind_snapshot()) >= member.vote_timeout();
-    context.journal.waiting_since().is_some_and(is_late)
-        && leader
-            .earlier_commit_index()
+    member.paxos.is_leader()
+        && context.journal.waiting_since().is_some_and(is_late)
+        && (member.commit_times.committed_for(member.vote_timeout(), context.now))
             .is_some_and(|index| is_unsynced(index) && index >= context.journal.last_index_in_group_commit())
 }

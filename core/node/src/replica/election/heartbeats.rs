@@ -1,7 +1,16 @@
 //! Heartbeats (`Heartbeat`, `HeartbeatAck`). They show the followers that the leader is alive, and show the leader that
 //! a quorum follows it. They also carry the commit index, confirm [reads](crate::replica::reads) and renew leases.
+//!
+//! # A busy leader
+//! An `Accept` or a `Chosen` shows as well that the leader is alive, and what is committed. So after it has sent one of
+//! them to all followers, a leader postpones its next heartbeat, up to [a limit](Member::heartbeat_gap_max). It does not
+//! if an acknowledgement is overdue, or if it needs heartbeats for a read, a lease or a learner.
+//!
+//! That is safe, because a postponed heartbeat has the effect of a lost one. Followers still hear from the leader once
+//! per interval. The leader hears from them less often, so it [waits longer](Member::excused_silence) before it
+//! steps down. It does not resist a candidate for longer.
 
-use super::failures::{is_disk_lagging, is_disk_stalled};
+use super::failures::{is_acknowledged_within, is_disk_lagging, is_disk_stalled};
 use crate::{
     ids::{Index, NodeId, View},
     interface::{Ignored, StepDown},
@@ -10,8 +19,12 @@ use crate::{
     paxos::{AfterSync, LeaderCommit},
     replica::{
         Replica,
+        leader::Leader,
+        member::Member,
+        peers::table::FollowerState,
         step_context::{Effect, StepContext},
     },
+    time::Time,
 };
 use alloc::boxed::Box;
 
@@ -29,29 +42,38 @@ impl Replica {
             return self.become_follower(context, StepDown::DiskStalled);
         }
         let is_alone = self.member.voters().without(self.member.id).is_empty();
-        let vote_timeout = self.member.vote_timeout();
         let Some(leader) = self.member.paxos.leader() else { return };
         let next_index = leader.next_index();
         let is_idle = self.member.paxos.has_recovered() && next_index <= commit_index.next();
         let interval = self.member.options.heartbeat_for(self.member.paxos.configuration());
         let Some(leader) = self.member.paxos.leader_mut() else { return };
         leader.next_heartbeat_at = context.now + interval;
-        leader.sample_commit_index(commit_index, context.now, vote_timeout);
         leader.is_disk_stalled = is_stalled;
         if is_idle && !is_stalled {
             leader.clock.advance(context.now);
         }
         if is_idle && is_stalled && !is_alone {
-            leader.raise_fill_until(Some(next_index));
+            leader.control.fill_until(next_index);
         }
         // A learner cannot tell an empty log from one whose commit index it has not learned yet. So it serves no data
         // until it has applied an entry.
-        leader.raise_fill_until((!self.member.links.learner_ids().is_empty()).then_some(Index(1)));
+        if !self.member.links.learner_ids().is_empty() {
+            leader.control.fill_until(Index(1));
+        }
         let Some(leader) = self.member.paxos.leader() else { return };
-        if !self.election.has_follower_quorum(&self.member, leader, context.now) {
+        let silence_max = self.member.response_timeout() + self.member.excused_silence(context.now);
+        if !self.election.has_follower_quorum(&self.member, leader, context.now)
+            && !is_acknowledged_within(&self.member, silence_max, context.now)
+        {
             return self.become_follower(context, StepDown::NoQuorum);
         }
-        self.send_heartbeat(context);
+        let due_at = heartbeat_due_at(&self.member, leader, self.replication.broadcast_at, context.now);
+        if due_at <= context.now || self.reads.awaits_confirmation() {
+            self.send_heartbeat(context);
+        } else if let Some(leader) = self.member.paxos.leader_mut() {
+            leader.next_heartbeat_at = due_at;
+            leader.heartbeat_postponed_at = Some(context.now);
+        }
         self.hand_over_to_better_role(context);
     }
 
@@ -59,13 +81,13 @@ impl Replica {
     pub(crate) fn send_heartbeat(&mut self, context: &mut StepContext) {
         let commit_index = self.member.paxos.advertised_commit_index();
         let others = self.member.other_members();
-        let voters = self.member.voters();
         let Some(leader) = self.member.paxos.leader_mut() else { return };
         leader.last_heartbeat += 1;
-        let Some(leader) = self.member.paxos.leader() else { return };
+        leader.heartbeat_sent_at = context.now;
         let view = leader.view;
         let number = leader.last_heartbeat;
-        self.replication.latency.heartbeat_sent(others.intersection(voters), number, context.now);
+        self.member.peers.heartbeat_sent(others, number, context.now);
+        let Some(leader) = self.member.paxos.leader() else { return };
         self.reads.confirm_by_heartbeat(context, &self.member, leader, number);
         context.send(
             others.union(self.member.links.learner_ids()),
@@ -147,25 +169,40 @@ impl Replica {
         if number > leader.last_heartbeat {
             return context.ignore(Ignored::Unsolicited);
         }
-        let ack = leader.acks.entry(from).or_default();
-        if ack.reported_commit_index > committable && has_recovered {
+        if self.member.peers.commit_index(from) > committable && has_recovered {
             return self.become_follower(context, StepDown::Overtaken);
         }
-        ack.received_at = context.now;
-        ack.last_contact_at = context.now;
-        // An acknowledgement that has been overtaken may describe a state that the follower no longer has.
-        if number >= ack.number {
-            ack.number = number;
-            ack.lacks_state = incomplete_until == Some(Index::ZERO);
-            ack.is_repairing = incomplete_until.is_some();
-            ack.can_lead = can_lead;
+        let latest = leader.acks.entry(from).or_default();
+        *latest = number.max(*latest);
+        let state = (number == *latest).then_some(FollowerState {
+            needs_snapshot: incomplete_until == Some(Index::ZERO),
+            is_repairing: incomplete_until.is_some(),
+            can_lead,
+        });
+        if let Some(until) = incomplete_until {
+            leader.control.fill_until(until.min(window_end));
         }
-        self.replication.latency.heartbeat_acked(from, number, context.now, &self.member.options);
-        leader.raise_fill_until(incomplete_until.map(|until| until.min(window_end)));
+        self.member.record_heartbeat_ack(from, number, state, context.now);
         self.compare_state_hash(context, from, checkpoint);
         self.compare_digest(context, from);
         if let Some(leader) = self.member.paxos.leader() {
             self.reads.confirm_acknowledged(context, &self.member, leader);
         }
     }
+}
+
+/// When the regular heartbeat has to be sent. `broadcast_at` is when the leader last sent a proposal or a commit to all
+/// followers.
+fn heartbeat_due_at(member: &Member, leader: &Leader, broadcast_at: Option<Time>, now: Time) -> Time {
+    let gap_max = member.heartbeat_gap_max();
+    let may_postpone = || {
+        gap_max > member.options.heartbeat
+            && member.options.explicit_commit
+            && member.paxos.has_recovered()
+            && member.paxos.configuration().lease().is_none()
+            && member.links.learner_ids().is_empty()
+            && !member.has_overdue_heartbeat(now)
+    };
+    let postponed = |time: Time| (time + member.options.heartbeat).min(leader.heartbeat_sent_at + gap_max);
+    broadcast_at.map(postponed).filter(|due_at| *due_at > now && may_postpone()).unwrap_or(now)
 }

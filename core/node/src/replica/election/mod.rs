@@ -25,8 +25,6 @@ mod backoff;
 pub(super) mod eligibility;
 pub(crate) mod failures;
 mod heartbeats;
-mod pace;
-pub(super) mod peer_paces;
 pub(super) mod phase1;
 pub(super) mod timer;
 pub(super) mod transfer;
@@ -46,7 +44,7 @@ use crate::{
 };
 use backoff::HandoverBackoff;
 use core::mem;
-use eligibility::{can_lead, is_far_ahead_of};
+use eligibility::can_lead;
 use failures::LeaderProgress;
 use rand_chacha::ChaCha8Rng;
 use timer::{ElectionEvent, ElectionTimer};
@@ -181,7 +179,7 @@ impl Replica {
         let missing_leader = election.is_leader_missing(member, context.now) && !is_leased;
         let would_lead =
             missing_leader && can_lead(context, member, catch_up) && !election.abstains_from_elections(context.now);
-        let is_far_ahead = would_lead && is_far_ahead_of(member, commit_index);
+        let is_far_ahead = would_lead && member.is_far_ahead_of(commit_index);
         let is_silent = election.timer.is_leader_silent(context.now, member.response_timeout());
         if is_far_ahead && (member.followed_leader.is_none() || is_silent) && !member.is_leader_or_candidate() {
             election.observe(context, ElectionEvent::NoLeader);

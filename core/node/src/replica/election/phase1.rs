@@ -114,6 +114,7 @@ impl Replica {
             ElectionOutcome::Fetch(wanted) => self.catch_up.fetch_omitted_batches(context, &self.member, wanted),
             ElectionOutcome::Elected => {
                 self.member.followed_leader = Some(self.member.id);
+                self.member.peers.forget_followers();
                 self.catch_up.candidacy_ended();
                 self.end_election(context);
                 self.peer_evidence.reset_comparisons();
@@ -182,6 +183,7 @@ impl Replica {
                 if let Some(leader) = self.member.paxos.leader_mut() {
                     // The leader has not moved to a higher view, so stop counting the sender as a follower.
                     leader.acks.remove(&from);
+                    self.member.peers.forget_follower(from);
                 }
             }
             Role::Candidate(_) => {
@@ -205,7 +207,7 @@ impl Replica {
             self.election.renewed_at.is_some_and(|renewed_at| context.now.since(renewed_at) < self.member.timeout());
         // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
         if renewed_recently
-            || !is_acknowledged_by_quorum(&self.member, leader, context.now)
+            || !is_acknowledged_by_quorum(&self.member, context.now)
             || is_disk_stalled(context, &self.member, &self.catch_up)
             || !self.member.may_vote()
         {

@@ -1,7 +1,7 @@
 //! The election deadline. The replica reports [`ElectionEvent`], and [`ElectionTimer`] decides when to start an
 //! election.
 //!
-//! `election_timeout` is the lower bound of two timeouts, which follow the [pace](super::pace) of the fastest quorum.
+//! `election_timeout` is the lower bound of two timeouts, which follow the [pace](crate::replica::peers) of the fastest quorum.
 //! The *response timeout* limits how long a peer may be silent. The *vote timeout* limits each step of a candidacy, and
 //! doubles after a candidacy that was too slow. The deadline is computed on demand, so a new measurement also lengthens
 //! or shortens a wait that is in progress.
@@ -19,7 +19,7 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 /// Upper bound on an expected pause, so that a hung leader is eventually replaced.
 const EXECUTION_TIME_MAX: Nanos = Nanos::secs(60);
 /// How long bulk data counts as contact with a peer, in election timeouts.
-pub(super) const BULK_GRACE_TIMEOUTS: u64 = 16;
+pub(crate) const BULK_GRACE_TIMEOUTS: u64 = 16;
 
 /// An observation that moves the election deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -32,20 +32,17 @@
 //! the members that can lead contain both quorums, because a leader can continue with only a phase 2 quorum, but then
 //! no successor could be elected.
 
-use super::{
-    Election,
-    eligibility::{can_lead, is_far_behind},
-};
+use super::{Election, eligibility::can_lead};
 use crate::{
     ids::{ConnectionId, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, StepDown},
     message::{PeerMessage, Rejection},
     replica::{
         Replica,
-        leader::Leader,
         member::{Member, Role},
         membership::changes::is_change_in_progress,
-        replication::{Replication, delegation::is_healthy},
+        peers::lag::Standing,
+        replication::Replication,
         step_context::{StepContext, respond},
     },
     time::Time,
@@ -53,7 +50,7 @@ use crate::{
 use alloc::{
     format,
     string::{String, ToString},
-    vec::Vec,
+    vec::{self, Vec},
 };
 
 /// A leadership transfer in progress.
@@ -93,11 +90,10 @@ impl Replica {
     /// Starts a transfer because this node is shutting down. Returns false if this node does not lead, has only just
     /// been elected, or has no healthy member that can take over.
     pub fn begin_transfer(&mut self, context: &mut StepContext) -> bool {
-        let Some(leader) = self.member.paxos.leader() else { return false };
         if !self.member.paxos.has_recovered() {
             return false;
         }
-        let Some(to) = eligible_successors(&self.member, leader, &self.replication, context.now).next() else {
+        let Some(to) = eligible_successors(&self.member, &self.replication, context.now).next() else {
             return false;
         };
         self.hand_over(context, to, None);
@@ -125,17 +121,20 @@ impl Replica {
             return;
         }
         self.election.handover_backoff.observe_leader(now, member.id, role);
-        // Wait for the leader's second sample of its commit index. By then the best successor has had time to respond
-        // too.
+        // Wait until the best successor has had time to respond too.
         let is_settled = || {
-            leader.has_commit_index_sample() && member.paxos.has_recovered() && !is_change_in_progress(member, leader)
+            now.since(leader.elected_at) >= member.vote_timeout()
+                && member.paxos.has_recovered()
+                && !is_change_in_progress(member, leader)
         };
         if member.voters().iter().all(|id| member.role_of(id) >= role) || !is_settled() {
             return;
         }
-        let is_fit = |id: &NodeId| leader.acks.get(id).is_some_and(|ack| ack.can_lead && !ack.is_repairing);
+        let is_fit = |id: &NodeId| {
+            member.peers.follower(*id).is_some_and(|follower| follower.state.can_lead && !follower.state.is_repairing)
+        };
         let mut fit: NodeSet =
-            member.other_members().iter().filter(|id| is_fit(id) && is_healthy(member, now, *id)).collect();
+            member.other_members().iter().filter(|id| is_fit(id) && member.is_responsive(*id, now)).collect();
         if !leader.is_disk_stalled && !self.is_repairing() {
             fit.insert(member.id);
         }
@@ -143,8 +142,8 @@ impl Replica {
             |to: &NodeId| member.role_of(*to) < role && self.election.handover_backoff.allows_handover_to(now, *to);
         // The successor's `Prepare` arrives one round trip after this leader has stepped down. If the other members
         // have timed out by then, they elect somebody else, and the transfer has only caused an outage.
-        let can_win = |to: &NodeId| fit.contains(*to) && self.replication.latency.round_trip(*to) < member.timeout();
-        let to = eligible_successors(member, leader, &self.replication, now).filter(can_win).find(is_wanted);
+        let can_win = |to: &NodeId| fit.contains(*to) && member.peers.round_trip(*to) < member.timeout();
+        let to = eligible_successors(member, &self.replication, now).filter(can_win).find(is_wanted);
         if let Some(to) = to.filter(|_| member.quorums().has_both_quorums(fit)) {
             context.emit_event(NodeEvent::HandingOver { to });
             self.election.handover_backoff.observe_leader(now, to, member.role_of(to));
@@ -163,9 +162,7 @@ impl Replica {
     /// Starts a transfer to the best successor in `staying`, because a configuration change removes this leader.
     /// Returns the successor.
     pub(crate) fn transfer_before_removal(&mut self, context: &mut StepContext, staying: NodeSet) -> Option<NodeId> {
-        let leader = self.member.paxos.leader()?;
-        let to = eligible_successors(&self.member, leader, &self.replication, context.now)
-            .find(|id| staying.contains(*id))?;
+        let to = eligible_successors(&self.member, &self.replication, context.now).find(|id| staying.contains(*id))?;
         self.hand_over(context, to, None);
         Some(to)
     }
@@ -272,21 +269,15 @@ impl Replica {
 
 /// The members that could take over at once, ordered by role and then by round-trip time. A new leader also lists the
 /// members that have had no time to respond, after the others.
-fn eligible_successors(
-    member: &Member,
-    leader: &Leader,
-    replication: &Replication,
-    now: Time,
-) -> impl Iterator<Item = NodeId> {
-    let acks = &leader.acks;
-    let eligible = |node: &NodeId| acks.get(node).is_none_or(|ack| ack.can_lead);
-    let mut ready: Vec<NodeId> = replication
-        .peers_by_latency(member, now)
+fn eligible_successors(member: &Member, replication: &Replication, now: Time) -> vec::IntoIter<NodeId> {
+    let can_lead = |node: &NodeId| member.peers.follower(*node).is_none_or(|follower| follower.state.can_lead);
+    let mut ready: Vec<NodeId> = member
+        .ranked_voters(&replication.late_peers, now)
         .map(|(_, node)| node)
-        .filter(eligible)
-        .filter(|node| !is_far_behind(member, leader, *node))
+        .filter(can_lead)
+        .filter(|node| member.standing_of(*node, now) == Standing::Current)
         .collect();
-    ready.sort_by_key(|node| (!acks.contains_key(node), member.role_of(*node)));
+    ready.sort_by_key(|node| (member.peers.follower(*node).is_none(), member.role_of(*node)));
     ready.into_iter()
 }
 
@@ -308,18 +299,16 @@ fn choose_successor(
     if !member.paxos.has_recovered() || member.paxos.epoch_boundary().is_some() {
         return Err(Rejection::NotReady);
     }
-    let mut eligible = eligible_successors(member, leader, replication, context.now);
-    let responds = |to| replication.peers_by_latency(member, context.now).any(|(_, node)| node == to);
+    let mut eligible = eligible_successors(member, replication, context.now);
+    let standing = |to| member.standing_of(to, context.now);
     match to {
         Some(to) if to == member.id => reject(format!("{to} leads already")),
         Some(to) if !member.members().contains(to) => reject(format!("{to} is not a member")),
         Some(to) if !member.voters().contains(to) => reject(format!("{to} is a reader; give it another role first")),
-        Some(to) if !responds(to) => reject(format!("{to} does not respond to the leader")),
-        Some(to) if is_far_behind(member, leader, to) => {
+        Some(to) if standing(to) == Standing::Silent => reject(format!("{to} does not respond to the leader")),
+        Some(to) if standing(to) == Standing::CatchingUp => reject(format!("{to} waits for a snapshot of the state")),
+        Some(to) if standing(to) != Standing::Current => {
             reject(format!("{to} is catching up; try again when it is ready"))
-        }
-        Some(to) if leader.acks.get(&to).is_some_and(|ack| ack.lacks_state) => {
-            reject(format!("{to} waits for a snapshot of the state"))
         }
         Some(to) if !eligible.any(|node| node == to) => {
             reject(format!("{to} cannot lead: its disk is stalled, it reaches too few members, or it has just started"))

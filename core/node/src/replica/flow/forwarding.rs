@@ -35,7 +35,7 @@
 //! queued twice is executed once.
 
 use super::{
-    admission::{Backlog, BatchCapacity, QueuedRequest, Request, reject, shed},
+    admission::{Backlog, BatchCapacity, QueuedRequest, Request, reject},
     request_queue::{HasExecuted, omit_executed_payload},
     waiter::Waiter,
 };
@@ -50,6 +50,7 @@ use crate::{
         Replica,
         member::Member,
         membership::sender_incarnation::as_learner,
+        peers::lag::Standing,
         step_context::{StepContext, respond},
     },
     service::CommandResult,
@@ -307,24 +308,10 @@ impl Forwards {
         if !is_forwarded || member.forwarding_target().is_none() {
             return Some(request);
         }
-        // This replica replies only after it has executed the command itself, so its own lag counts as queueing delay.
-        // Only batches that are known to be committed count, because a slow commit is not this replica's lag.
-        let first = self.proposed.range(..=member.paxos.known_commit_index()).next();
-        let lag = first.map_or(Nanos::ZERO, |(_, first)| context.now.since(first.at));
-        if request.is_urgent
-            && redirects_while_lagging(member)
-            && request.waiter.can_follow_redirect()
-            && lag > member.timeout()
-        {
-            // This replica lags, so its reply might come too late to keep a session or a lease alive. The client is
-            // referred to the leader, which replies sooner.
+        if request.is_urgent && redirects_urgent_commands(member) && request.waiter.can_follow_redirect() {
             return Some(request);
         }
-        if !request.is_urgent && lag > request.delay_max(context.now, member.timeout()) {
-            shed(context, request.waiter, member.options.election_timeout);
-        } else {
-            self.backlog.admit(context, &member.options, self.waiter_count, request);
-        }
+        self.backlog.admit(context, &member.options, self.waiter_count, request);
         None
     }
 
@@ -390,18 +377,9 @@ impl Forwards {
         let is_late =
             |since: Time| now.since(since.max(last_bulk_activity)) >= timeout || now.since(since) >= grace.max(timeout);
         let leader = member.other_leader();
-        // A committed urgent command waits only because this replica lags in executing the log. Its client gets a reply
-        // sooner by retrying at the leader.
-        let commit_index = member.paxos.known_commit_index();
-        let lag_max = member.timeout();
-        let redirects = redirects_while_lagging(member);
-        let should_redirect = |command: &InFlight| {
-            redirects
-                && command.is_urgent
-                && command.waiter.can_follow_redirect()
-                && command.index.is_some_and(|index| index <= commit_index)
-                && now.since(command.since) > lag_max
-        };
+        let redirects = redirects_urgent_commands(member);
+        let should_redirect =
+            |command: &InFlight| redirects && command.is_urgent && command.waiter.can_follow_redirect();
         self.backlog.expire(context);
         if let Some(change) = self.change.take_if(|change| now.since(change.at) >= timeout) {
             respond(context, change.client, Err(Rejection::Deposed { leader }));
@@ -587,9 +565,9 @@ impl Replica {
     }
 }
 
-/// Whether a lagging replica rejects urgent commands, so that their clients move to the leader. With
-/// [`Participant::Refer`] it does not, because the clients that have stayed despite a referral probably cannot reach
-/// the leader.
-fn redirects_while_lagging(member: &Member) -> bool {
-    member.options.participant == Participant::Forward
+/// Whether this replica sends the clients of urgent commands to the leader, because it is late, so that its reply might
+/// not come in time to keep a session or a lease alive. With [`Participant::Refer`] it does not, because the clients
+/// that have stayed despite a referral probably cannot reach the leader.
+fn redirects_urgent_commands(member: &Member) -> bool {
+    member.options.participant == Participant::Forward && member.standing() > Standing::Current
 }

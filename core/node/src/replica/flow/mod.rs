@@ -6,84 +6,44 @@
 
 pub mod admission;
 mod batch_delay;
+pub(crate) mod control;
 pub(super) mod expiry_guard;
 pub(super) mod forwarding;
 pub mod log_clock;
 pub mod request_queue;
 pub mod waiter;
 
-use super::{
-    Replica, leader::Leader, member::Member, membership::learners::has_lagging_learner, step_context::StepContext,
-};
+use super::{Replica, leader::Leader, member::Member, step_context::StepContext};
 use crate::{
-    batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, StartEntry, Timestamp},
-    caller::Caller,
+    batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES, StartEntry},
     configuration::feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, PREVIOUS_FEATURE_LEVEL},
-    ids::{ConnectionId, Epoch, Index, Sequence, SessionId},
+    ids::{ConnectionId, Epoch, Index},
     interface::NodeEvent,
     message::Rejection,
-    service::{Lifetimes, origin::Origin},
+    service::Lifetimes,
     time::{
-        Expiries, Nanos, Time,
+        Expiries, Time,
         unix_time::{ClusterTime, UnixTime},
     },
 };
 use admission::{ExecutionTime, Request, reject};
-use alloc::{collections::vec_deque, vec::Vec};
+use alloc::collections::vec_deque;
+use control::{ControlEntry, Purpose};
 use expiry_guard::ExpiryGuard;
 use log_clock::LogClock;
 use request_queue::{BatchInputs, HasExecuted};
 use waiter::Waiter;
 
-/// How long a leader waits before it repeats a raise of the revision that has had no effect, for example because the
-/// table of sessions was full. The wait is longer than a slow commit, so that watches are rarely interrupted twice.
-const REVISION_RAISE_RETRY: Nanos = Nanos::secs(3);
-
 /// The kind of the next proposal.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum NextProposal {
-    /// The batch that starts a restored cluster.
-    Start,
-    /// The capacities of the voters.
-    Capacities,
-    /// A change of the configuration.
-    Change,
-    /// The batch that raises the revision after a takeover was abandoned, or the version of a new cluster.
-    RevisionRaise,
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum NextProposal {
+    /// The first [control entry](control).
+    Control,
     /// A batch of client commands from the front of the queue.
     Queued,
     /// An empty batch. It advances log time, fills an index needed to repair an incomplete log, or fills one of the
     /// last indexes of an epoch.
     Tick,
-}
-
-/// Requests that a leader proposes by itself, before any request of a client. They raise the revision after a takeover
-/// was abandoned, or the version of a new cluster.
-#[derive(Clone, Debug)]
-pub(crate) struct RevisionRaise {
-    /// Determines the id of a session from its index in the log.
-    pub origin: Origin,
-    pub caller: Caller,
-    pub requests: Vec<Vec<u8>>,
-    /// Whether the capacities must wait too, because their entry would show that the cluster is no longer new.
-    pub is_first_entry: bool,
-}
-
-impl RevisionRaise {
-    /// The batch for `index`. It opens a session, sends the requests in that session, and closes it.
-    fn batch(&self, index: Index, timestamp: Timestamp) -> Batch {
-        let session = SessionId { index: self.origin.session_index(index), position: 0 };
-        let caller = self.caller.borrowed();
-        let mut builder = BatchBuilder::default();
-        builder.push_with_caller(caller, &Command::Register);
-        for (number, request) in (1..).zip(&self.requests) {
-            let payload = request.clone().into();
-            let command = Command::Request { session, sequence: Sequence(number), acked: Sequence(0), payload };
-            builder.push_with_caller(caller, &command);
-        }
-        builder.push_with_caller(caller, &Command::Close { session });
-        builder.finish(timestamp)
-    }
 }
 
 impl Replica {
@@ -141,50 +101,55 @@ impl Replica {
         if self.member.paxos.has_recovered()
             && let Some(leader) = self.member.paxos.leader_mut()
         {
-            leader.has_clock_stepped |= match leader.wall_clock_time.replace(now) {
+            let has_stepped = match leader.wall_clock_time.replace(now) {
                 Some(before) => before.offset.abs_diff(now.offset) > UnixTime::TOLERANCE.0.into(),
                 None => now.is_disputed || recorded.since(now.time) > UnixTime::TOLERANCE,
             };
+            if has_stepped {
+                leader.control.set(Purpose::ClockStep, Some(ControlEntry::Any));
+            }
         }
     }
 
-    /// The next proposal, if one is ready. Client requests come before empty batches ([`NextProposal::Tick`]).
-    pub(super) fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<NextProposal> {
-        let leader = self.member.paxos.leader()?;
-        let next = leader.next_index();
-        let must_fill_index = || leader.fill_until >= next || self.member.paxos.epoch_boundary().is_some();
-        let tick_due = || {
-            must_fill_index()
-                || leader.has_clock_stepped
-                || self.next_tick_at(leader, expiries).is_some_and(|tick| now >= tick)
-        };
-        if !self.member.paxos.has_recovered() {
-            (leader.start_batch.is_some() && window_has_capacity(&self.member, leader)).then_some(NextProposal::Start)
-        } else if !window_has_capacity(&self.member, leader) || self.are_proposals_blocked {
-            None
-        } else if leader.pending_capacities.is_some()
-            && !self.revision_raise.as_ref().is_some_and(|raise| raise.is_first_entry)
-        {
-            Some(NextProposal::Capacities)
-        } else if leader.pending_change.is_some() {
-            Some(NextProposal::Change)
-        } else if self.revision_raise.is_some() {
-            if now >= leader.next_revision_raise_at {
-                Some(NextProposal::RevisionRaise)
-            } else {
-                tick_due().then_some(NextProposal::Tick)
-            }
-        } else if self.batch_ready_at(now).is_some_and(|ready_at| ready_at <= now) {
-            Some(NextProposal::Queued)
-        } else if !tick_due() {
-            None
-        } else if self.requests.ready_at(&self.member.options, now, false).is_some_and(|ready_at| ready_at <= now) {
-            // Queued requests that are only waiting for a sync are proposed instead of the tick. Otherwise they would
-            // have to wait for the tick's sync too.
-            Some(NextProposal::Queued)
-        } else {
-            Some(NextProposal::Tick)
+    /// Queues, replaces or removes a control entry, if this member leads.
+    pub(crate) fn set_control_entry(&mut self, purpose: Purpose, entry: Option<ControlEntry>) {
+        if let Some(leader) = self.member.paxos.leader_mut() {
+            leader.control.set(purpose, entry);
         }
+    }
+
+    /// The next proposal, and when it is ready, which is not before `now`. `None` if it waits for something other than
+    /// a timer. While the window is full, for example, it waits for an acceptance.
+    #[inline]
+    fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<(Time, NextProposal)> {
+        let leader = self.member.paxos.leader().filter(|leader| window_has_capacity(&self.member, leader))?;
+        if !self.member.paxos.has_recovered() {
+            return leader.control.contains(Purpose::Start).then_some((now, NextProposal::Control));
+        }
+        if self.are_proposals_blocked {
+            return None;
+        }
+        let needs_batch =
+            leader.control.wants_any_batch(leader.next_index()) || self.member.paxos.epoch_boundary().is_some();
+        let tick_at = if needs_batch { Some(now) } else { self.next_tick_at(leader, expiries) };
+        let (ready_at, content) = match leader.control.first_ready_at() {
+            Some(ready_at) => (Some(ready_at), NextProposal::Control),
+            None => {
+                // Commands do not wait for the leader's sync if a tick is due. They would then have to wait for the
+                // tick's sync too.
+                let waits_for_sync = tick_at.is_none_or(|tick_at| tick_at > now)
+                    && self.replication.proposals().waits_for_own_sync(self.member.id);
+                (self.requests.ready_at(&self.member.options, now, waits_for_sync), NextProposal::Queued)
+            }
+        };
+        let content = ready_at.map(|time| (time.max(now), content));
+        let tick = tick_at.map(|time| (time.max(now), NextProposal::Tick));
+        content.into_iter().chain(tick).min()
+    }
+
+    #[inline]
+    pub(super) fn next_proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
+        self.next_proposal(now, expiries).map(|(ready_at, _)| ready_at)
     }
 
     /// When log time needs a tick. None is needed while an urgent command is queued, because that command may hold log
@@ -192,31 +157,6 @@ impl Replica {
     #[inline]
     fn next_tick_at(&self, leader: &Leader, expiries: &Expiries) -> Option<Time> {
         leader.clock.next_tick_at(expiries).filter(|_| self.requests.backlog.urgent_since().is_none())
-    }
-
-    /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
-    #[inline]
-    fn batch_ready_at(&self, now: Time) -> Option<Time> {
-        self.requests.ready_at(
-            &self.member.options,
-            now,
-            self.replication.proposals().waits_for_own_sync(self.member.id),
-        )
-    }
-
-    /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
-    /// full, for example, the proposal waits for an acceptance.
-    pub(super) fn next_proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
-        let leader = self.member.paxos.leader()?;
-        if !self.member.paxos.has_recovered()
-            || !window_has_capacity(&self.member, leader)
-            || self.are_proposals_blocked
-        {
-            return None;
-        }
-        let batch_at =
-            if self.revision_raise.is_some() { Some(leader.next_revision_raise_at) } else { self.batch_ready_at(now) };
-        Time::earlier(self.next_tick_at(leader, expiries), batch_at)
     }
 
     /// Proposes everything that is ready, as far as the window allows.
@@ -229,8 +169,10 @@ impl Replica {
         lifetimes: &dyn Lifetimes,
     ) {
         self.requests.backlog.expire_front(context);
-        while let Some(next) = self.next_proposal(context.now, expiries) {
-            let has_lagging_learner = has_lagging_learner(&self.member, context.now);
+        while let Some((ready_at, next)) = self.next_proposal(context.now, expiries)
+            && ready_at <= context.now
+        {
+            let has_lagging_learner = self.member.has_lagging_learner(context.now);
             let Some(mut slot) = self.member.paxos.next_slot() else { return };
             let index = slot.index();
             let is_recovered = slot.recovered().is_some();
@@ -238,17 +180,7 @@ impl Replica {
             let queued = self.requests.backlog.urgent_commands();
             leader.clock.wait_before_expiry(context.now, expiries, queued, lifetimes);
             let (batch, origin) = match next {
-                NextProposal::Start => (leader.start_batch.take().expect("checked by `next_proposal`"), None),
-                NextProposal::Capacities => {
-                    leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
-                    (Batch::capacities(leader.timestamp(context.now), &leader.capacities), None)
-                }
-                NextProposal::Change => (leader.pending_change.take().expect("checked by `next_proposal`"), None),
-                NextProposal::RevisionRaise => {
-                    leader.next_revision_raise_at = context.now + REVISION_RAISE_RETRY;
-                    let raise = self.revision_raise.as_ref().expect("checked by `next_proposal`");
-                    (raise.batch(index, leader.timestamp(context.now)), None)
-                }
+                NextProposal::Control => (leader.take_control_batch(index, context.now), None),
                 NextProposal::Queued => {
                     let timestamp = leader.timestamp(context.now);
                     let inputs = BatchInputs { index, timestamp, has_executed, execution_time, has_lagging_learner };
@@ -269,9 +201,7 @@ impl Replica {
     /// `highest` is the highest revision or id in the backup, and `unix_ns` is the time of day.
     pub fn schedule_start_batch(&mut self, highest: u64, unix_ns: u64) {
         let entry = StartEntry::new(highest, unix_ns, self.common_feature_level());
-        if let Some(leader) = self.member.paxos.leader_mut() {
-            leader.start_batch = Some(Batch::start(entry));
-        }
+        self.set_control_entry(Purpose::Start, Some(ControlEntry::Batch(Batch::start(entry))));
     }
 
     /// Schedules a start entry that raises the feature level of a new cluster, as far as its members are known to
@@ -279,8 +209,8 @@ impl Replica {
     pub fn schedule_first_level_raise(&mut self) -> bool {
         let level = self.common_feature_level();
         let is_due = self.member.log().history().feature_level() == FIRST_FEATURE_LEVEL;
-        if is_due && let Some(leader) = self.member.paxos.leader_mut() {
-            leader.start_batch = Some(Batch::start_of_new_cluster(level));
+        if is_due {
+            self.set_control_entry(Purpose::Start, Some(ControlEntry::Batch(Batch::start_of_new_cluster(level))));
         }
         is_due
     }
@@ -296,7 +226,7 @@ impl Replica {
     /// The window can then open for client requests, once those entries are applied.
     pub fn wants_to_open_window(&self) -> bool {
         self.member.paxos.may_finish_recovery()
-            && self.member.paxos.leader().is_some_and(|leader| leader.start_batch.is_none())
+            && self.member.paxos.leader().is_some_and(|leader| !leader.control.contains(Purpose::Start))
     }
 
     /// Starts proposing client requests. The recovered range must be committed and applied; `log_time` is the log time
@@ -311,11 +241,13 @@ impl Replica {
         leader.timestamp_base_index = commit_index;
         if follows_change {
             // Make sure that the epoch gets a first entry, because the operator and removed members wait for it.
-            leader.raise_fill_until(Some(epoch_start));
+            leader.control.fill_until(epoch_start);
         }
         let view = leader.view;
         context.emit_event(NodeEvent::WindowOpened { view, commit_index });
         self.advance_confirmation(context);
+        // No message so far has had the commit index, so this heartbeat must not be postponed.
+        self.replication.broadcast_at = None;
         self.on_heartbeat_timer(context);
     }
 

@@ -56,6 +56,7 @@ use crate::{
     paxos::AfterSync,
     replica::{
         Replica,
+        flow::control::{ControlEntry, Purpose},
         member::Member,
         step_context::{Effect, StepContext},
     },
@@ -251,6 +252,7 @@ impl Replica {
     pub(crate) fn schedule_skip(&mut self, highest: u64, unix_ns: u64) {
         let leader = self.member.paxos.leader_mut().expect("only a leader needs a skip");
         leader.has_skipped = true;
-        leader.start_batch = Some(Batch::skip(first_restored_number(highest, unix_ns)));
+        let batch = Batch::skip(first_restored_number(highest, unix_ns));
+        leader.control.set(Purpose::Start, Some(ControlEntry::Batch(batch)));
     }
 }

@@ -17,6 +17,8 @@
 //! record may have been corrupted before it was sealed. The member then reports a loss instead.
 //!
 //! Nothing waits for a sighting to become durable. After a crash the member has an older sighting, which is still true.
+//! Nor does anything wait for `Progress`. A member sends it at once after a new promise and on a new link, but reports
+//! new acceptances at most once per election timeout, because the member that counts them already knows of them.
 //!
 //! # Confirmed copies
 //! A recognized copy that has been confirmed *replaces* its original: it has made up for the lost votes, or has given
@@ -67,9 +69,10 @@ const STORE_TIMEOUTS: u64 = 10;
 pub(crate) struct CopyDetector {
     pub(super) recovered: RecoveredVotes,
     /// The highest index of a durable acceptance in this incarnation.
-    pub(super) accepted: Index,
-    /// The votes in the latest `Progress`, and the peers that it was sent to.
-    reported: ((View, Index), NodeSet),
+    accepted: Index,
+    /// The view of that acceptance, and the member that has got it in an `Accepted` message.
+    accepted_for: Option<(View, NodeId)>,
+    reported: ReportedVotes,
     /// Since when the sightings have differed from the stored ones.
     unstored_since: Option<Time>,
     /// For each link with an outstanding challenge: the latest newcomer, and how long the link has been silent. The
@@ -77,10 +80,46 @@ pub(crate) struct CopyDetector {
     challenges: BTreeMap<NodeId, ((DataDirectoryId, Start), Nanos)>,
 }
 
+/// The votes in the latest `Progress` that went to all voters.
+#[derive(Clone, Copy, Debug, Default)]
+struct ReportedVotes {
+    promised: View,
+    accepted: Index,
+    at: Time,
+    /// The peers that have been told at least these votes on their current link.
+    informed: NodeSet,
+}
+
 impl CopyDetector {
     pub(super) fn new(recovered: RecoveredVotes) -> Self {
-        let reported = ((View::ZERO, Index::ZERO), NodeSet::EMPTY);
-        Self { recovered, accepted: Index::ZERO, reported, unstored_since: None, challenges: BTreeMap::new() }
+        Self {
+            recovered,
+            accepted: Index::ZERO,
+            accepted_for: None,
+            reported: ReportedVotes::default(),
+            unstored_since: None,
+            challenges: BTreeMap::new(),
+        }
+    }
+
+    /// The peers that are to be told of this member's votes now.
+    fn take_progress_recipients(&mut self, member: &Member, now: Time) -> NodeSet {
+        let promised = member.promised();
+        let is_due = promised != self.reported.promised
+            || self.accepted != self.reported.accepted
+                && now.since(self.reported.at) >= member.options.election_timeout;
+        let peers = member.links.verified();
+        let informed = core::mem::replace(&mut self.reported.informed, peers);
+        if !is_due {
+            return peers.difference(informed);
+        }
+        self.reported = ReportedVotes { promised, accepted: self.accepted, at: now, informed: peers };
+        match self.accepted_for {
+            Some((view, coordinator)) if view == promised && informed.contains(coordinator) => {
+                peers.without(coordinator)
+            }
+            _ => peers,
+        }
     }
 }
 
@@ -120,6 +159,15 @@ impl PeerEvidence {
             let disk = hello.directory_id;
             let start = hello.start();
             self.observe(context, member, Sighting { node, disk, start, promised: View::ZERO, accepted: Index::ZERO });
+        }
+    }
+
+    /// Records a durable acceptance, which is reported to `coordinator`.
+    #[inline]
+    pub(crate) fn record_own_acceptance(&mut self, view: View, index: Index, coordinator: NodeId) {
+        if index >= self.copy_detector.accepted {
+            self.copy_detector.accepted = index;
+            self.copy_detector.accepted_for = Some((view, coordinator));
         }
     }
 
@@ -198,7 +246,7 @@ impl PeerEvidence {
     /// Called when the link to `peer` goes up or down.
     pub(super) fn link_reset(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
         self.copy_detector.challenges.remove(&peer);
-        self.copy_detector.reported.1.remove(peer);
+        self.copy_detector.reported.informed.remove(peer);
         self.digests.forget(peer);
         self.forks.remove(&peer);
         self.forked_voters.remove(peer);
@@ -223,9 +271,7 @@ impl PeerEvidence {
         if member.options.has_syncs && member.may_vote() && member.paxos.is_promise_durable(context.journal) {
             let promised = member.promised();
             let accepted = self.copy_detector.accepted;
-            let peers = member.links.verified();
-            let (votes, informed) = core::mem::replace(&mut self.copy_detector.reported, ((promised, accepted), peers));
-            let to = if votes == (promised, accepted) { peers.difference(informed) } else { peers };
+            let to = self.copy_detector.take_progress_recipients(member, context.now);
             let node = member.id;
             let disk = member.links.directory_id();
             let start = own_start(context, member);
@@ -400,7 +446,7 @@ mod tests {
             let due = context.now + member.options.election_timeout.times(STORE_TIMEOUTS);
             peer_evidence.copy_detector.unstored_since = Some(context.now);
             // A pause at the start of the cluster would lengthen the delay.
-            member.paces = Default::default();
+            member.peers = Default::default();
             for (now, is_stored) in [(due - Nanos(1), false), (due, true)] {
                 context.now = now;
                 peer_evidence.exchange_progress(context, member);

@@ -30,7 +30,7 @@ mod tests;
 
 use super::member::Member;
 use crate::{
-    ids::{DataDirectoryId, Index, NodeId, NodeSet},
+    ids::{DataDirectoryId, NodeId, NodeSet},
     message::{Prefix, lineage::RecoveredVotes},
 };
 use alloc::collections::BTreeMap;
@@ -89,9 +89,5 @@ impl PeerEvidence {
 
     pub(super) fn has_fork_with(&self, peer: NodeId) -> bool {
         self.forks.contains_key(&peer)
-    }
-
-    pub(super) fn record_own_acceptance(&mut self, index: Index) {
-        self.copy_detector.accepted = self.copy_detector.accepted.max(index);
     }
 }

@@ -17,7 +17,7 @@ impl Member {
     pub(super) fn binaries(&self) -> MemberBinaries<'_> {
         let Some(own_binary) = &self.links.binary else { return MemberBinaries::new() };
         let logged = match self.paxos.role() {
-            Role::Leader(leader) => Some(&leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).1),
+            Role::Leader(leader) => Some(&leader.latest_capacities().1),
             _ => None,
         };
         let binary_of = |id| match self.links.binary_of(id) {

@@ -10,7 +10,13 @@ use crate::{
         feature_level::LARGE_CAPACITY_FEATURE_LEVEL,
     },
     ids::{DataDirectoryId, NodeId, NodeSet},
-    replica::{Replica, leader::Leader, member::Member, step_context::StepContext},
+    replica::{
+        Replica,
+        flow::control::{ControlEntry, Purpose},
+        leader::Leader,
+        member::Member,
+        step_context::StepContext,
+    },
 };
 use alloc::{format, string::String};
 
@@ -61,10 +67,8 @@ impl Replica {
         let rows = self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?)));
         let binaries = self.member.binaries().into_iter().filter_map(|(id, binary)| Some((id, binary?.clone())));
         let current = exclude_small_voters(&self.member, leader, Capacities(rows.collect(), binaries.collect()));
-        let pending = (current != *logged).then_some(current);
-        if let Some(leader) = self.member.paxos.leader_mut() {
-            leader.pending_capacities = pending;
-        }
+        let entry = (current != *logged).then_some(ControlEntry::Capacities(current));
+        self.set_control_entry(Purpose::Capacities, entry);
     }
 
     #[inline]
@@ -72,7 +76,7 @@ impl Replica {
         let Some(leader) = self.member.paxos.leader_mut() else { return };
         let is_outdated = |row: &Capacity| row.is_too_small_for(bytes) != row.is_left_out;
         if core::mem::replace(&mut leader.state_bytes, bytes) != bytes
-            && leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).0.values().any(is_outdated)
+            && leader.latest_capacities().0.values().any(is_outdated)
             && self.member.paxos.has_recovered()
         {
             self.update_capacities();

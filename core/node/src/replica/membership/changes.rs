@@ -27,11 +27,13 @@ use crate::{
     paxos::Leadership,
     replica::{
         Replica,
-        election::eligibility::is_far_behind,
-        flow::forwarding::{Forwards, SentChange},
+        flow::{
+            control::{ControlEntry, Purpose},
+            forwarding::{Forwards, SentChange},
+        },
         leader::Leader,
         member::Member,
-        replication::delegation::{acked_recently, is_healthy},
+        peers::lag::Standing,
         step_context::{StepContext, respond},
     },
     time::Time,
@@ -140,8 +142,7 @@ impl Replica {
             });
         }
         check_voters(&self.member, context.now, leader, &changed, &change.disks, force)?;
-        let leader = self.member.paxos.leader_mut().ok_or(LEADER_IS_CHANGING)?;
-        leader.pending_change = Some(Batch::change(change));
+        self.set_control_entry(Purpose::Change, Some(ControlEntry::Batch(Batch::change(change))));
         Ok(())
     }
 }
@@ -149,7 +150,7 @@ impl Replica {
 /// Whether a change waits to be proposed, is in flight, or is committed and ends this epoch.
 pub(crate) fn is_change_in_progress(member: &Member, leader: &Leadership<Leader>) -> bool {
     let mut in_flight = (member.commit_index().next().0..=leader.next_index().minus(1).0).map(Index);
-    leader.pending_change.is_some()
+    leader.control.contains(Purpose::Change)
         || member.paxos.epoch_boundary().is_some()
         || in_flight.any(|index| member.log().accepted_batch(index).is_change())
 }
@@ -212,7 +213,7 @@ fn check_voters(
         check_new_disk(member, now, leader, id, *disk)?;
         new_voters.insert(id);
     }
-    let is_responsive = |id: &NodeId| *id == member.id || new_voters.contains(*id) || is_healthy(member, now, *id);
+    let is_responsive = |id: &NodeId| *id == member.id || new_voters.contains(*id) || member.is_responsive(*id, now);
     let live: NodeSet = members.iter().filter(is_responsive).collect();
     let quorums = changed.quorums();
     let has_quorums = |nodes| quorums.has_both_quorums(nodes);
@@ -220,7 +221,7 @@ fn check_voters(
         return Err(format!("only {live} respond, and the new quorums would need more members"));
     }
     let lagging = live.intersection(quorums.voters()).difference(new_voters).without(member.id);
-    let lagging: NodeSet = lagging.iter().filter(|id| is_lagging(member, leader, *id)).collect();
+    let lagging: NodeSet = lagging.iter().filter(|id| is_lagging(member, now, *id)).collect();
     let live = live.difference(lagging);
     if !has_quorums(live) {
         return Err(format!("the new quorums need {lagging}, which lag behind; try again when they have caught up"));
@@ -236,11 +237,9 @@ fn check_voters(
 
 /// Whether a member would take a long time to reach the end of this epoch. A member that has had no time to respond to
 /// a new leader is assumed to be up to date only if it is already a voter.
-fn is_lagging(member: &Member, leader: &Leader, id: NodeId) -> bool {
-    leader
-        .acks
-        .get(&id)
-        .map_or(!member.voters().contains(id), |ack| ack.lacks_state || is_far_behind(member, leader, id))
+fn is_lagging(member: &Member, now: Time, id: NodeId) -> bool {
+    member.standing_of(id, now) != Standing::Current
+        || member.peers.follower(id).is_none() && !member.voters().contains(id)
 }
 
 /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
@@ -256,28 +255,22 @@ fn check_new_disk(
         return Err(format!("disk {disk} is not connected as {id}"));
     }
     check_capacity(member, leader, id, disk)?;
-    if !is_up_to_date(member, now, leader, id) {
+    if !is_up_to_date(member, now, id) {
         return Err(format!("disk {disk} is not up to date yet"));
     }
-    match member.links.voting_disk(id).filter(|_| id == member.id || acked_recently(member, leader, now, id)) {
+    match member.links.voting_disk(id).filter(|_| id == member.id || member.has_heard_follower(id, now)) {
         Some(old_disk) => Err(format!("{id} is still running with disk {old_disk}; stop that process first")),
         None => Ok(()),
     }
 }
 
-/// Whether a learner is waiting to become a voter, and has every entry that was committed one to two election
-/// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
-fn is_up_to_date(member: &Member, now: Time, leader: &Leader, id: NodeId) -> bool {
+/// Whether a learner is waiting to become a voter, and is current.
+fn is_up_to_date(member: &Member, now: Time, id: NodeId) -> bool {
     let recent_since = now - member.timeout();
-    member.links.status(id).is_some_and(|(status, reported_at)| {
-        let is_nearly_current =
-            leader.has_commit_index_sample() && !leader.committed_a_timeout_ago(status.commit_index.next());
-        let has_all_entries = status.commit_index >= member.commit_index();
-        status.wants_vote()
-            && status.epoch == member.paxos.epoch()
-            && reported_at >= recent_since
-            && (is_nearly_current || has_all_entries)
-    })
+    let is_waiting = member.links.status(id).is_some_and(|(status, reported_at)| {
+        status.wants_vote() && status.epoch == member.paxos.epoch() && reported_at >= recent_since
+    });
+    is_waiting && member.standing_by_report(id) == Standing::Current
 }
 
 #[cfg(test)]

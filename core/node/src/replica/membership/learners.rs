@@ -52,14 +52,10 @@ use crate::{
     ids::{Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored},
     message::{PeerMessage, PeerStatus, VoteRequest},
-    replica::{Replica, flow::forwarding::Forwards, member::Member, step_context::StepContext},
+    replica::{Replica, flow::forwarding::Forwards, member::Member, peers::lag::Standing, step_context::StepContext},
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
-
-/// A learner counts as lagging for this many election timeouts after its last request for old entries. The leader keeps
-/// throttling its proposals meanwhile, so that the learner stays up to date until it becomes a voter.
-const LAG_MEMORY_TIMEOUTS: u64 = 8;
 
 impl Member {
     /// This member's own addresses, if they have a name.
@@ -108,7 +104,7 @@ impl Member {
                 return None;
             }
             let silent = Some(now.since(reported_at));
-            let commit_index = Some(status.commit_index);
+            let commit_index = Some(self.peers.commit_index(id));
             Some((id, MembershipEntry { nonce, addresses: status.addresses.clone(), silent, commit_index }))
         });
         Membership {
@@ -129,9 +125,9 @@ impl Member {
     /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
     /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
     fn time_since_contact(&self, now: Time, id: NodeId) -> Option<Nanos> {
-        let last_ack = if let Some(leader) = self.paxos.leader() { leader.acks.get(&id) } else { None };
+        let follower = self.peers.follower(id).filter(|_| self.paxos.is_leader());
         let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
-        last_ack.map(|ack| ack.last_contact_at).or_else(last_linked_at).map(|contact_at| now.since(contact_at))
+        follower.map(|follower| follower.heard_at).or_else(last_linked_at).map(|contact_at| now.since(contact_at))
     }
 }
 
@@ -166,13 +162,15 @@ impl Replica {
             // them last.
             self.catch_up.fetch_up_to(context, &self.member, from, status.commit_index);
         }
+        if self.member.links.linked_disk(from) != Some(status.disk) {
+            // A late report from a disk that is no longer on this link.
+            return;
+        }
         // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
-        let has_advanced =
-            self.member.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
-        let is_behind =
-            self.member.paxos.leader().is_some_and(|leader| leader.committed_a_timeout_ago(status.commit_index.next()));
-        if status.wants_vote() && has_advanced && is_behind {
-            self.member.links.record_lag(from, context.now);
+        let has_advanced = self.member.peers.commit_index(from) < status.commit_index;
+        self.member.peers.record_commit_index(from, status.commit_index, context.now);
+        if status.wants_vote() && has_advanced && self.member.standing_by_report(from) != Standing::Current {
+            self.member.peers.record_catching_up(from, context.now);
         }
         self.member.links.record_status(from, status, context.now);
     }
@@ -255,13 +253,6 @@ pub(crate) fn report_status(context: &mut StepContext, member: &Member, to: Node
     context.send(to, PeerMessage::Standing(Box::new(status)));
 }
 
-/// Whether a learner has recently fetched old entries or a snapshot.
-#[inline]
-pub(crate) fn has_lagging_learner(member: &Member, now: Time) -> bool {
-    let recent = now - member.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
-    member.links.learner_ids().iter().any(|id| member.links.lagged_at(id) > recent)
-}
-
 /// Whether this is a named learner whose reservation was cancelled. Only the leader's epoch counts, because a new
 /// learner passes through the epochs before its reservation while it catches up.
 fn has_lost_reservation(member: &Member, forwards: &Forwards) -> bool {
@@ -272,24 +263,4 @@ fn has_lost_reservation(member: &Member, forwards: &Forwards) -> bool {
         && member.commit_index() >= member.paxos.epoch_start()
         && member.paxos.epoch_boundary().is_none()
         && !member.paxos.has_lost_state()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::tests::cluster;
-
-    #[test]
-    fn a_learner_counts_as_lagging_only_for_a_while() {
-        let mut cluster = cluster();
-        let id = NodeId(3);
-        let bootstrap = cluster.node(NodeId(0)).unwrap().membership().bootstrapped.unwrap();
-        cluster.replace_disk(id, crate::journal::format_to_join(id, 100, &cluster.configuration, bootstrap).unwrap());
-        cluster.start(id).unwrap();
-        cluster.settle();
-        cluster.take(0).with_test_context(|replica, context| {
-            let end = context.now + replica.member.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
-            assert_eq!([Time(end.0 - 1), end].map(|now| has_lagging_learner(&replica.member, now)), [true, false]);
-        });
-    }
 }

@@ -319,7 +319,8 @@ mod tests {
         ids::{Epoch, Index},
         options::{NodeConfig, Options},
         paxos::tests::{Voter, view},
-        replica::{Epochs, Links},
+        replica::{CommitTimes, Epochs, Links, OwnStanding},
+        time::Time,
     };
 
     fn member() -> Member {
@@ -332,8 +333,19 @@ mod tests {
         let incarnation = identity.incarnation;
         let options = config.options;
         let epochs = Epochs::new(false);
-        let paces = Default::default();
-        Member { id, incarnation, options, paxos, followed_leader: None, links, epochs, paces, trust: Trust::Intact }
+        Member {
+            id,
+            incarnation,
+            options,
+            paxos,
+            followed_leader: None,
+            links,
+            epochs,
+            peers: Default::default(),
+            commit_times: CommitTimes::new(Index::ZERO),
+            own_standing: OwnStanding::starting(Time::ZERO),
+            trust: Trust::Intact,
+        }
     }
 
     #[test]

@@ -207,6 +207,11 @@ impl Reads {
         Some(reads)
     }
 
+    /// Whether a read at this leader, or at one of its followers, has yet to be confirmed by a heartbeat.
+    pub(super) fn awaits_confirmation(&self) -> bool {
+        !self.leader_reads.unsent.is_empty() || !self.leader_reads.sent.is_empty() || !self.index_requests.is_empty()
+    }
+
     /// Whether the leader should start a heartbeat now, to confirm waiting reads.
     pub(super) fn wants_confirming_heartbeat(&self, member: &Member) -> bool {
         // Reads that arrive during a heartbeat share the next one.
@@ -218,7 +223,7 @@ impl Reads {
     /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
     pub(super) fn confirm_acknowledged(&mut self, context: &mut StepContext, member: &Member, leader: &Leader) {
         let Leader { acks, clock, .. } = leader;
-        let followers = |number| acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node).collect();
+        let followers = |number| acks.iter().filter(|(_, acked)| **acked >= number).map(|(node, _)| *node).collect();
         let confirm = |number, index| confirm_leader_read(member, index, followers(number));
         self.lease.renew(|number| is_quorum_with_leader(member, followers(number)));
         while let Some(confirmed) = self.leader_reads.sent.front().and_then(|sent| confirm(sent.number, sent.index))

@@ -33,7 +33,7 @@ pub(crate) struct InFlight<Q> {
     pub(super) number: u64,
     pub(super) request: Q,
     /// When the request was first sent.
-    since: Time,
+    pub(super) since: Time,
     reads: Vec<Read>,
 }
 

@@ -138,10 +138,11 @@ impl Reads {
     /// Retries the request to members that have not responded, and falls back to leader reads after a timeout.
     pub(crate) fn retry_quorum_reads(&mut self, context: &mut StepContext, member: &Member) {
         self.fall_back_to_leader_reads(context, member, read_timeout_cutoff(member, context.now));
-        if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
+        if let Some(InFlight { number, request, since, .. }) = self.quorum_reads.in_flight() {
             let silent = member.other_members().difference(request.responders);
+            let is_overdue = |peer: &NodeId| context.now.since(*since) >= member.response_time_max(*peer);
             context.send(
-                silent,
+                silent.iter().filter(is_overdue).collect(),
                 PeerMessage::HighWaterAsk { nonce: (member.incarnation, *number), prefix: member.log().prefix() },
             );
         }

@@ -71,6 +71,10 @@ struct FollowerRequest {
 }
 
 impl ReadIndexRequests {
+    pub(super) fn is_empty(&self) -> bool {
+        self.follower_requests.is_empty()
+    }
+
     /// Tells every waiting follower that this node does not lead.
     pub(super) fn reject_followers(&mut self, context: &mut StepContext) {
         for (node, request) in core::mem::take(&mut self.follower_requests) {
@@ -203,7 +207,9 @@ impl Reads {
     /// Retries an outstanding request, and rejects reads that have timed out.
     pub(crate) fn retry_read_index(&mut self, context: &mut StepContext, member: &Member) {
         self.reject_timed_out_reads(context, member, read_timeout_cutoff(member, context.now));
-        if let Some(InFlight { number, request: leader, .. }) = self.follower_reads.in_flight() {
+        if let Some(InFlight { number, request: leader, since, .. }) = self.follower_reads.in_flight()
+            && context.now.since(*since) >= member.response_time_max(*leader)
+        {
             context.send_to(*leader, read_index_request(member, *number));
         }
     }

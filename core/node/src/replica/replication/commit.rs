@@ -24,7 +24,7 @@ impl Replica {
         if let Some(flight) = self.replication.proposals.get_mut(index)
             && flight.tally.close(chosen)
         {
-            flight.record_latency(context.now, &mut self.replication.latency, &self.member.options);
+            flight.record_latency(context.now, &mut self.replication.latency, &self.member);
         }
         if self.member.log().at(index).committed || index <= self.member.log().base() {
             return context.ignore(Ignored::Duplicate);

@@ -8,15 +8,19 @@
 //! [`Paxos::delegate`](crate::paxos::Paxos::delegate) explains why that is safe.
 //!
 //! # Why it is live
-//! The leader keeps a proposal in its window until the proposal is chosen. A delegate that takes too long is suspected
+//! The leader keeps a proposal in its window until the proposal is chosen. A delegate that takes too long is avoided
 //! for a while, and the *same* proposal goes to the next delegate, and finally to the leader itself. So a failed
 //! delegate only delays a proposal, and leaves no gap in the log.
 //!
 //! In thrifty mode a proposal first goes to only one quorum, namely the reachable members with the lowest latency
-//! ([`super::latency`]). From the first retry on, it goes to every member. A member that was left out learns from the
+//! ([`Member::ranked_voters`]). From the first retry on, it goes to every member. A member that was left out learns from the
 //! commit index that it lacks an entry, and fetches that entry.
 
-use super::{Replication, latency::SUSPECTED, proposals::InFlightProposal};
+use super::{
+    Replication,
+    lateness::Patience,
+    proposals::{InFlightProposal, avoid_late_peer},
+};
 use crate::{
     batch::Batch,
     configuration::WINDOW_MAX,
@@ -25,21 +29,11 @@ use crate::{
     message::PeerMessage,
     options::{Delegate, Participant},
     paxos::{DelegatedProposal, LeaderCommit, Proposal, Vote},
-    quorum::MEMBERS_MAX,
     replica::{
-        Replica,
-        catch_up::peers::ring_distance,
-        flow::request_queue::RequestQueue,
-        leader::Leader,
-        member::{Member, Role},
-        step_context::StepContext,
+        Replica, flow::request_queue::RequestQueue, member::Member, peers::policy::AVOIDED, step_context::StepContext,
     },
     time::Time,
 };
-
-/// A member that has been silent for this many heartbeat intervals counts as unhealthy. The leader leaves unhealthy
-/// members out when it chooses a delegate, or the first acceptors of a proposal.
-const UNHEALTHY_HEARTBEATS: u64 = 4;
 
 /// A proposal for which this member runs phase 2 as the leader's delegate.
 #[derive(Clone, Debug)]
@@ -91,8 +85,8 @@ impl Replication {
         let flight = self.proposals.get_mut(index).filter(|flight| flight.coordinator != member.id)?;
         let late_delegate = flight.coordinator;
         let tried = flight.late_delegates.with(flight.coordinator);
-        self.latency.record_batch_latency(flight.sent, context.now, &member.options);
-        self.latency.suspect(late_delegate, context.now, &member.options);
+        self.latency.record(member, flight.sent, context.now);
+        avoid_late_peer(&mut self.late_peers, member, late_delegate, context.now);
         flight.late_delegates = tried;
         flight.sent = context.now;
         // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
@@ -110,31 +104,18 @@ impl Replication {
         others.find(|node| !tried.contains(*node)).unwrap_or(member.id)
     }
 
-    /// Members that may run phase 2 for this leader, the fastest first. Suspected members are left out, and so is every
+    /// Members that may run phase 2 for this leader, the fastest first. Avoided members are left out, and so is every
     /// member slower than the median: batches are executed in order, so a slow delegate delays all later batches.
     fn eligible_delegates(&self, member: &Member, now: Time) -> impl Iterator<Item = NodeId> {
-        let unsuspected = self.peers_by_latency(member, now).filter(|(lag, _)| *lag < SUSPECTED);
-        let middle = unsuspected.clone().count().saturating_sub(1) / 2;
-        let median_lag = unsuspected.clone().nth(middle).map_or(0, |(lag, _)| lag);
-        unsuspected.take_while(move |(lag, _)| *lag <= median_lag).map(|(_, node)| node)
+        let candidates = member.ranked_voters(&self.late_peers, now).filter(|(slowness, _)| *slowness < AVOIDED);
+        let middle = candidates.clone().count().saturating_sub(1) / 2;
+        let median = candidates.clone().nth(middle).map_or(0, |(slowness, _)| slowness);
+        candidates.take_while(move |(slowness, _)| *slowness <= median).map(|(_, node)| node)
     }
 
-    /// Healthy voters with their [lag](super::PeerLatency::slowness), the fastest first. Ties are ordered by id,
-    /// starting after this node's id, so that different nodes prefer different members.
-    pub(crate) fn peers_by_latency(&self, member: &Member, now: Time) -> impl Iterator<Item = (u32, NodeId)> + Clone {
-        let mut ranked = [(u32::MAX, u8::MAX, member.id); MEMBERS_MAX];
-        let mut count = 0;
-        for node in member.voters().without(member.id).iter().filter(|node| is_healthy(member, now, *node)) {
-            ranked[count] = (self.latency.slowness(node, now, &member.options), ring_distance(node, member.id), node);
-            count += 1;
-        }
-        ranked[..count].sort_unstable();
-        ranked.into_iter().take(count).map(|(lag, _, node)| (lag, node))
-    }
-
-    /// Schedules a check for the time at which a proposal sent now becomes overdue.
-    pub(super) fn arm_overdue_timer(&mut self, member: &Member, now: Time) {
-        let due = now + self.latency.retry_timeout(&member.options);
+    /// Schedules a check for the time at which a new proposal becomes late.
+    pub(super) fn arm_overdue_timer(&mut self, member: &Member, flight: &InFlightProposal) {
+        let due = flight.late_at(member.id, &Patience::new(member, self.latency));
         self.overdue_at = Time::earlier(self.overdue_at, Some(due));
     }
 
@@ -160,7 +141,7 @@ impl Replication {
     fn sufficient_acceptors(&self, member: &Member, now: Time, holders: NodeSet) -> NodeSet {
         let quorums = member.quorums();
         let mut quorum = holders;
-        for (_, node) in self.peers_by_latency(member, now) {
+        for (_, node) in member.ranked_voters(&self.late_peers, now) {
             if quorums.has_phase2_quorum(quorum) {
                 break;
             }
@@ -188,11 +169,11 @@ impl Replication {
             *index > finished && member.log().find(*index, delegation.flight.tally.proposal().digest).is_some()
         });
         let now = context.now;
-        let retry_timeout = self.latency.retry_timeout(&member.options);
+        let patience = Patience::new(member, self.latency);
         let late =
-            self.delegations.values_mut().filter(|delegation| delegation.flight.is_late(member, now, retry_timeout));
+            self.delegations.values_mut().filter(|delegation| delegation.flight.late_at(member.id, &patience) <= now);
         for Delegation { flight, commit_index } in late.take(member.options.limits.resend_proposals) {
-            flight.retransmit(context, member, &mut self.latency, *commit_index);
+            flight.retransmit(context, member, &mut self.latency, &mut self.late_peers, *commit_index);
         }
     }
 }
@@ -200,16 +181,22 @@ impl Replication {
 impl Replica {
     /// Retransmits late proposals, and schedules the next check.
     pub(crate) fn retransmit_late_proposals(&mut self, context: &mut StepContext) {
+        if self.replication.proposals.unchosen().next().is_none() && self.replication.delegations.is_empty() {
+            self.replication.overdue_at = None;
+            self.replication.next_to_retransmit = None;
+            return;
+        }
         self.retry_proposals(context);
         self.replication.retry_delegations(context, &self.member);
         let Replication { delegations, proposals, .. } = &self.replication;
         let flights = delegations.values().map(|delegation| &delegation.flight).chain(proposals.unchosen());
-        let send_times = flights.filter(|flight| flight.has_unsent_acceptors(self.member.id)).map(|flight| flight.sent);
+        let patience = Patience::new(&self.member, self.replication.latency);
+        let me = self.member.id;
+        let deadlines =
+            flights.filter(|flight| flight.has_unsent_acceptors(me)).map(|flight| flight.late_at(me, &patience));
         // This timer covers only deadlines in the future. If a proposal's deadline has already passed, the regular
         // retry timer retransmits the proposal.
-        let retry_timeout = self.replication.latency.retry_timeout(&self.member.options);
-        self.replication.overdue_at =
-            send_times.map(|sent_at| sent_at + retry_timeout).filter(|due| *due > context.now).min();
+        self.replication.overdue_at = deadlines.filter(|due| *due > context.now).min();
     }
 
     pub(crate) fn delegation_received(
@@ -243,10 +230,10 @@ impl Replica {
         let holders = tally.accepted().with(me).with(from);
         let targets = self.replication.initial_acceptors(&self.member, &self.requests, context.now, holders);
         let flight = InFlightProposal::new(tally, context.now, me, targets);
-        self.replication.delegations.insert(index, Delegation { flight, commit_index });
         if targets.is_some() {
-            self.replication.arm_overdue_timer(&self.member, context.now);
+            self.replication.arm_overdue_timer(&self.member, &flight);
         }
+        self.replication.delegations.insert(index, Delegation { flight, commit_index });
         let acceptors = targets.unwrap_or(self.member.other_members().difference(holders));
         context
             .send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
@@ -265,7 +252,7 @@ impl Replica {
             return context.ignore(Ignored::NotProposed);
         };
         let Some(chosen) = self.member.paxos.count(context, &mut flight.tally, vote) else { return };
-        flight.record_latency(context.now, &mut self.replication.latency, &self.member.options);
+        flight.record_latency(context.now, &mut self.replication.latency, &self.member);
         self.replication.delegations.remove(&index);
         let recipients =
             if self.member.options.explicit_commit { self.member.other_members() } else { NodeSet::only(view.node) };
@@ -274,40 +261,8 @@ impl Replica {
     }
 }
 
-/// Whether a member is likely to respond. A leader uses the member's acknowledgements to decide that. A delegate only
-/// checks whether it has a verified connection to the member.
-pub(crate) fn is_healthy(member: &Member, now: Time, node: NodeId) -> bool {
-    let is_responsive = match member.paxos.role() {
-        Role::Leader(leader) => acked_recently(member, leader, now, node),
-        _ => true,
-    };
-    is_responsive && member.links.verified().contains(node)
-}
-
-pub(crate) fn acked_recently(member: &Member, leader: &Leader, now: Time, node: NodeId) -> bool {
-    let timeout = member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
-    let is_recent = |time: Time| now.since(time) < timeout;
-    is_recent(leader.elected_at) || leader.acks.get(&node).is_some_and(|ack| is_recent(ack.last_contact_at))
-}
-
 /// Whether followers forward more than this leader can commit. Their acceptances then seem late, so most batches
 /// would be sent to the other members anyway.
 fn is_overloaded_by_forwards(member: &Member, requests: &RequestQueue, now: Time) -> bool {
     member.options.participant == Participant::Forward && requests.backlog.is_congested(now)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::tests::cluster;
-
-    #[test]
-    fn a_member_is_unhealthy_after_a_few_silent_heartbeats() {
-        cluster().take(0).with_test_context(|replica, _| {
-            let member = &replica.member;
-            let leader = replica.member.paxos.leader().unwrap();
-            let end = leader.acks[&NodeId(1)].last_contact_at + member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
-            assert_eq!([Time(end.0 - 1), end].map(|now| acked_recently(member, leader, now, NodeId(1))), [true, false]);
-        });
-    }
 }

@@ -28,12 +28,17 @@
 mod accepting;
 mod commit;
 pub(super) mod delegation;
-mod latency;
+mod lateness;
 mod proposals;
 
 use super::{
-    Replica, election::failures::is_acknowledged_by_quorum, flow::request_queue::RequestQueue, leader::Leader,
-    member::Member, step_context::StepContext,
+    Replica,
+    election::failures::is_acknowledged_by_quorum,
+    flow::request_queue::RequestQueue,
+    leader::Leader,
+    member::Member,
+    peers::{avoidance::AvoidedPeers, thresholds::SKIP_FOLLOWER_BASE_DELAYS},
+    step_context::StepContext,
 };
 use crate::{
     audit::AuditResult,
@@ -49,7 +54,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 use delegation::Delegation;
-use latency::PeerLatency;
+use lateness::{BatchLatency, Patience};
 use proposals::{Accept, InFlightProposal, Proposals};
 
 /// Maximum number of recovered batches in flight while the leader does not yet know that a phase 2 quorum follows it.
@@ -62,12 +67,15 @@ pub(crate) struct Replication {
     inflights: BTreeMap<NodeId, Inflights>,
     /// The batches chosen in this loop iteration that no proposal has announced. Empty without `explicit_commit`.
     unannounced_chosen: Vec<(Index, Digest)>,
+    /// When this leader last sent an `Accept` or a `Chosen` to all other members.
+    pub(super) broadcast_at: Option<Time>,
     /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
     delegation_count: u64,
     /// The proposals that this member runs for the leader, at most `WINDOW_MAX`.
     delegations: BTreeMap<Index, Delegation>,
-    /// The measured latencies of the peers. A delegate sends no heartbeats, so it knows only which peers were late.
-    pub(super) latency: PeerLatency,
+    latency: BatchLatency,
+    /// The peers that were late as a delegate, or as one of the first acceptors.
+    pub(super) late_peers: AvoidedPeers,
     /// When a proposal that went only to a delegate or to one quorum is late.
     overdue_at: Option<Time>,
     /// The first late proposal that the last retransmission left out, and how many proposals that retransmission
@@ -127,11 +135,8 @@ impl Replication {
         batch: &Batch,
     ) -> (NodeSet, NodeSet) {
         let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = member.options;
-        // Allow three times the base commit latency, so that a follower does not count as behind merely because the
-        // batch reached it just after one of its syncs began.
-        let lag_min = requests.backlog.send_window().base().times(3);
+        let lag_min = requests.backlog.send_window().base().times(SKIP_FOLLOWER_BASE_DELAYS);
         let commit_index = member.commit_index();
-        let ack_of = |peer| member.paxos.leader()?.acks.get(&peer);
         let mut with_batch = NodeSet::EMPTY;
         let mut with_digest = NodeSet::EMPTY;
         for peer in acceptors.iter() {
@@ -141,13 +146,14 @@ impl Replication {
                     retransmitted_at: Time::ZERO,
                 });
             let is_full = send_window.in_flight() >= send_window.capacity();
-            let is_behind = is_full
+            let is_skipped = is_full
                 && send_window.oldest_flight_age(now) >= lag_min
                 && send_window.oldest_flight().is_some_and(|oldest| oldest <= commit_index.0);
             // A follower that waits for a snapshot cannot execute batches yet, so skip large batches, to keep the
             // follower's link free for the snapshot.
-            let lacks_state = batch.is_large() && ack_of(peer).is_some_and(|ack| ack.lacks_state);
-            if !is_behind && !lacks_state {
+            let lacks_state =
+                batch.is_large() && member.peers.follower(peer).is_some_and(|follower| follower.state.needs_snapshot);
+            if !is_skipped && !lacks_state {
                 send_window.send(now, index.0, batch.bytes().len() as u64);
                 with_batch.insert(peer);
             } else if now.since(*retransmitted) >= heartbeat {
@@ -161,8 +167,8 @@ impl Replication {
     /// Selects the oldest late proposals, as many as one retransmission may cover.
     fn select_late_proposals(&mut self, context: &mut StepContext, member: &Member) -> Vec<Proposal> {
         let now = context.now;
-        let timeout = self.latency.retry_timeout(&member.options);
-        let late = self.proposals.unchosen().filter(|flight| flight.is_late(member, now, timeout));
+        let patience = Patience::new(member, self.latency);
+        let late = self.proposals.unchosen().filter(|flight| flight.late_at(member.id, &patience) <= now);
         let mut late = late.map(|flight| flight.tally.proposal());
         let count_max = match self.next_to_retransmit.zip(self.proposals.unchosen().next().map(InFlightProposal::index))
         {
@@ -216,6 +222,7 @@ impl Replication {
         for (index, digest) in self.unannounced_chosen.drain(..) {
             context.send_with(others, || PeerMessage::Chosen { view: member.promised(), index, digest });
         }
+        self.broadcast_at = Some(context.now);
     }
 }
 
@@ -254,6 +261,9 @@ impl Replica {
             let accept = || Accept { view, index, batch: batch.clone(), commit_index, coordinator };
             context.send_with(with_batch, || accept().message());
             context.send_with(with_digest, || accept().retransmission(0));
+            if with_batch == member.other_members() {
+                replication.broadcast_at = Some(now);
+            }
             if targets.is_none() {
                 replication.unannounced_chosen.retain(|(chosen, _)| *chosen > commit_index);
             }
@@ -261,10 +271,11 @@ impl Replica {
             member.paxos.delegate();
             context.send_to(coordinator, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
         }
-        if targets.is_some() || coordinator != me {
-            replication.arm_overdue_timer(member, now);
+        let flight = InFlightProposal::new(tally, now, coordinator, targets);
+        if flight.has_unsent_acceptors(me) {
+            replication.arm_overdue_timer(member, &flight);
         }
-        replication.proposals.push(InFlightProposal::new(tally, now, coordinator, targets));
+        replication.proposals.push(flight);
         self.store_proposal(context, view, index, batch, coordinator);
     }
 
@@ -279,7 +290,7 @@ impl Replica {
         };
         let Some(chosen) = self.member.paxos.count(context, &mut flight.tally, vote) else { return };
         if self.member.options.selects_members_by_latency() {
-            flight.record_latency(context.now, &mut self.replication.latency, &self.member.options);
+            flight.record_latency(context.now, &mut self.replication.latency, &self.member);
         }
         let was_retransmitted = !flight.is_first_attempt();
         if self.member.options.explicit_commit {
@@ -299,17 +310,17 @@ impl Replica {
     /// message for each that has arrived, so it does not lengthen the queue of a slow link. It applies at most once to
     /// each proposal. It is safe, because a retransmission is only a duplicate of the original `Accept`.
     fn retransmit_next_recovered(&mut self, context: &mut StepContext) {
-        let Replication { proposals, latency, .. } = &mut self.replication;
+        let Replication { proposals, latency, late_peers, .. } = &mut self.replication;
         let member = &self.member;
-        let retry_timeout = latency.retry_timeout(&member.options);
+        let patience = Patience::new(member, *latency);
         let is_next = |flight: &&InFlightProposal| {
             flight.is_first_attempt()
                 && flight.coordinator == member.id
-                && flight.is_late(member, context.now, retry_timeout)
+                && flight.late_at(member.id, &patience) <= context.now
         };
         let next_index = proposals.unchosen().find(is_next).map(InFlightProposal::index);
         if let Some(flight) = next_index.and_then(|index| proposals.get_mut(index)) {
-            flight.retransmit(context, member, latency, member.paxos.advertised_commit_index());
+            flight.retransmit(context, member, latency, late_peers, member.paxos.advertised_commit_index());
         }
     }
 
@@ -323,8 +334,9 @@ impl Replica {
             if let Some(delegate) = reassigned.filter(|next| *next != self.member.id) {
                 context.send_to(delegate, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
             } else {
-                let flight = self.replication.proposals.get_mut(index).expect("a late batch is in flight");
-                flight.retransmit(context, &self.member, &mut self.replication.latency, commit_index);
+                let Replication { proposals, latency, late_peers, .. } = &mut self.replication;
+                let flight = proposals.get_mut(index).expect("a late batch is in flight");
+                flight.retransmit(context, &self.member, latency, late_peers, commit_index);
             }
             if let Some(coordinator) = reassigned {
                 // From now on the leader's own acceptance is counted by the new coordinator.
@@ -370,5 +382,5 @@ impl Replica {
 fn awaits_followers(member: &Member, leader: &Leadership<Leader>, now: Time) -> bool {
     leader.next_index() > member.commit_index().plus(UNFOLLOWED_BATCHES_MAX)
         && !leader.was_elected_by_phase2_quorum
-        && !is_acknowledged_by_quorum(member, leader, now)
+        && !is_acknowledged_by_quorum(member, now)
 }

@@ -1,21 +1,20 @@
 //! Proposals in flight: to whom each was sent, and when. The leader and a delegate keep the same kind of record.
 
-use super::latency::PeerLatency;
+use super::lateness::{BatchLatency, Patience};
 use crate::{
     batch::Batch,
     ids::{Index, NodeId, NodeSet, View},
     interface::NodeEvent,
     message::{AcceptDigest, PeerMessage},
-    options::Options,
     paxos::{Proposal, Tally},
-    replica::{member::Member, step_context::StepContext},
-    time::{Nanos, Time},
+    replica::{
+        member::Member,
+        peers::{avoidance::AvoidedPeers, thresholds::AVOID_ACCEPTOR_ELECTION_TIMEOUTS},
+        step_context::StepContext,
+    },
+    time::Time,
 };
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
-
-/// The retry interval doubles up to this many times, but not beyond an election timeout, because a follower that
-/// receives heartbeats must not wait longer than that for the entries.
-const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 
 /// The content of an `Accept` message.
 pub(crate) struct Accept {
@@ -88,9 +87,9 @@ impl InFlightProposal {
     }
 
     /// Records the latency of a proposal that is chosen now, unless it is unclear which attempt has succeeded.
-    pub(super) fn record_latency(&self, now: Time, latency: &mut PeerLatency, options: &Options) {
+    pub(super) fn record_latency(&self, now: Time, latency: &mut BatchLatency, member: &Member) {
         if self.is_first_attempt() {
-            latency.record_batch_latency(self.sent, now, options);
+            latency.record(member, self.sent, now);
         }
     }
 
@@ -100,13 +99,15 @@ impl InFlightProposal {
         self.retransmissions == 0 && (self.initial_targets.is_some() || self.coordinator != me)
     }
 
-    /// Whether it is time to send the proposal again. `retry_timeout` applies if
-    /// [`InFlightProposal::has_unsent_acceptors`] is true.
-    pub(super) fn is_late(&self, member: &Member, now: Time, retry_timeout: Nanos) -> bool {
-        let interval = member.retry_interval();
-        let backoff = interval.times(1 << self.retransmissions.min(BACKOFF_DOUBLINGS_MAX));
-        let backoff = backoff.min(member.options.election_timeout.max(interval));
-        now.since(self.sent) >= if self.has_unsent_acceptors(member.id) { retry_timeout } else { backoff }
+    /// When the proposal is to be sent again.
+    pub(super) fn late_at(&self, me: NodeId, patience: &Patience) -> Time {
+        if !self.has_unsent_acceptors(me) {
+            self.sent + patience.after(self.retransmissions)
+        } else if self.coordinator == me {
+            self.sent + patience.thrifty
+        } else {
+            self.sent + patience.delegated
+        }
     }
 
     /// Decides whether to send the batch to `peer`, which responded to the `attempt`-th retransmission with `Missing`,
@@ -121,12 +122,13 @@ impl InFlightProposal {
         true
     }
 
-    /// Sends the proposal to every member that has not accepted it, and suspects those of them that got it first.
+    /// Sends the proposal to every member that has not accepted it, and avoids those of them that got it first.
     pub(super) fn retransmit(
         &mut self,
         context: &mut StepContext,
         member: &Member,
-        latency: &mut PeerLatency,
+        latency: &mut BatchLatency,
+        late_peers: &mut AvoidedPeers,
         commit_index: Index,
     ) {
         let Proposal { view, index, digest } = self.tally.proposal();
@@ -134,8 +136,8 @@ impl InFlightProposal {
         let batch = member.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
         if let Some(targets) = self.initial_targets.filter(|_| self.retransmissions == 0) {
             context.emit_event(NodeEvent::Widened { index });
-            latency.record_batch_latency(self.sent, context.now, &member.options);
-            targets.difference(accepted).iter().for_each(|late| latency.suspect(late, context.now, &member.options));
+            latency.record(member, self.sent, context.now);
+            targets.difference(accepted).iter().for_each(|late| avoid_late_peer(late_peers, member, late, context.now));
         }
         self.sent = context.now;
         self.retransmissions = self.retransmissions.saturating_add(1);
@@ -143,6 +145,11 @@ impl InFlightProposal {
         let accept = Accept { view, index, batch, commit_index, coordinator: self.coordinator };
         context.send(member.other_members().difference(accepted), accept.retransmission(self.retransmissions));
     }
+}
+
+/// Ranks a peer last for a while. That covers delays which heartbeats do not show, such as a slow disk.
+pub(super) fn avoid_late_peer(late_peers: &mut AvoidedPeers, member: &Member, peer: NodeId, now: Time) {
+    late_peers.avoid(peer, now + member.options.election_timeout.times(AVOID_ACCEPTOR_ELECTION_TIMEOUTS));
 }
 
 /// The leader's proposals above its commit index, at consecutive indexes.

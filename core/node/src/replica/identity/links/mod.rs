@@ -179,7 +179,7 @@ impl Replica {
         // The peer may have restarted, so forget what is known about the link.
         self.peer_evidence.link_reset(context, &self.member, peer);
         self.member.links.reset_link(peer, context.now);
-        self.member.paces.forget(peer);
+        self.member.peers.forget_speed(peer);
         self.catch_up.link_reset(peer);
         self.confirmation.link_reset(peer);
 
@@ -237,8 +237,10 @@ impl Replica {
         }
         self.peer_evidence.known_forks.remove(from);
         let is_learner = self.member.links.is_learner(from, hello);
-        let is_newly_bound = self.member.links.record_hello(from, hello, context.now);
+        let is_newly_bound = self.member.links.record_hello(from, hello);
+        self.member.peers.record_commit_index(from, hello.prefix.index, context.now);
         if is_newly_bound {
+            self.member.peers.record_catching_up(from, context.now);
             context.emit_event(NodeEvent::Verified { peer: from, incarnation: hello.incarnation });
         }
         if is_learner {

@@ -59,8 +59,6 @@ pub(super) struct PeerLink {
     linked_disk: Option<DataDirectoryId>,
     /// The latest start of each disk that this process has admitted.
     pub(super) incarnations: BTreeMap<DataDirectoryId, Start>,
-    /// The last time that the peer may have been behind: when it connected, or when it fetched old entries.
-    lagged_at: Time,
     /// When the link to the voting disk last went down.
     went_down_at: Option<Time>,
     /// The highest feature level that the peer's binary supports.
@@ -82,7 +80,6 @@ static UNKNOWN: PeerLink = PeerLink {
     voting_disk: None,
     linked_disk: None,
     incarnations: BTreeMap::new(),
-    lagged_at: Time::ZERO,
     went_down_at: None,
     feature_level: None,
     binary: None,
@@ -176,27 +173,13 @@ impl Links {
         self.learners.iter().filter_map(|id| Some((id, self.peer(id).linked_disk?)))
     }
 
-    /// Records that a peer requested old entries, so it is not up to date.
-    pub(crate) fn record_lag(&mut self, peer: NodeId, now: Time) {
-        self.peer_mut(peer).lagged_at = now;
-    }
-
-    /// When the disk on the link last fetched old entries, or connected.
-    pub(crate) fn lagged_at(&self, peer: NodeId) -> Time {
-        self.peer(peer).lagged_at
-    }
-
     /// When the link to the disk that votes under this id last went down.
     pub(crate) fn went_down_at(&self, id: NodeId) -> Option<Time> {
         self.peer(id).went_down_at
     }
 
-    /// Stores a status report, unless it is a late report from a disk that is no longer on this link.
     pub(crate) fn record_status(&mut self, from: NodeId, status: Box<PeerStatus>, now: Time) {
-        let peer = self.peer_mut(from);
-        if peer.linked_disk == Some(status.disk) {
-            peer.status = Some((status, now));
-        }
+        self.peer_mut(from).status = Some((status, now));
     }
 
     /// The latest status report from the disk on the link, and when it arrived.
@@ -239,7 +222,7 @@ impl Links {
 
     /// Records a valid `Hello`. Returns whether the `Hello` binds the link to a new disk: the link was unbound, or
     /// bound to another disk.
-    pub(super) fn record_hello(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
+    pub(super) fn record_hello(&mut self, from: NodeId, hello: &Hello) -> bool {
         let is_up = self.connected.contains(from);
         let is_bootstrapping = self.bootstrap.is_none();
         let peer = self.peer_mut(from);
@@ -264,7 +247,6 @@ impl Links {
         let is_newly_bound = is_up && peer.linked_disk != Some(hello.directory_id);
         if is_newly_bound {
             peer.linked_disk = Some(hello.directory_id);
-            peer.lagged_at = now;
             self.classify_link(from);
         }
         is_newly_bound

@@ -66,7 +66,7 @@ fn rejection(links: &Links, hello: &Hello) -> Option<LinkRejection> {
 #[test]
 fn hello_is_rejected_with_its_reason() {
     let mut links = links();
-    links.record_hello(N1, &hello(VOTER, 5), Time::ZERO);
+    links.record_hello(N1, &hello(VOTER, 5));
     for (hello, expected) in [
         (Hello { feature_levels: (2, 2), ..hello(VOTER, 5) }, None),
         (Hello { feature_levels: (3, 3), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
@@ -87,7 +87,7 @@ fn hello_is_rejected_with_its_reason() {
 fn new_disk_takes_the_link_only_after_the_voter_was_absent() {
     for (went_down_at, expected) in [(10, None), (11, Some(LinkRejection::Taken(Epoch::ZERO)))] {
         let mut links = links();
-        links.record_hello(N1, &hello(VOTER, 1), Time::ZERO);
+        links.record_hello(N1, &hello(VOTER, 1));
         links.reset_link(N1, Time(went_down_at));
         assert_eq!(rejection(&links, &hello(3, 1)), expected);
     }
@@ -97,7 +97,7 @@ fn new_disk_takes_the_link_only_after_the_voter_was_absent() {
 fn incarnations_of_the_voter_and_of_a_few_other_disks_are_remembered() {
     let mut links = links();
     let mut remembered_after = |disk| -> Vec<u128> {
-        links.record_hello(N1, &hello(disk, 1), Time::ZERO);
+        links.record_hello(N1, &hello(disk, 1));
         links.peer(N1).incarnations.keys().map(|disk| disk.0).collect()
     };
     let [.., remembered] = [VOTER, 4, 5, 6].map(&mut remembered_after);

@@ -8,21 +8,22 @@ use crate::time::{Nanos, Time};
 
 /// The longest sample of the current period and of the period before.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RecentMax {
+pub(crate) struct RecentMax {
     maxima: [Nanos; 2],
     period_end: Time,
 }
 
 impl RecentMax {
-    pub(super) fn record(&mut self, now: Time, period: Nanos, sample: Nanos) {
+    pub(crate) fn record(&mut self, now: Time, period: Nanos, sample: Nanos) {
         if now >= self.period_end {
-            self.maxima = [Nanos::ZERO, self.maxima[0]];
+            let previous = if now < self.period_end + period { self.maxima[0] } else { Nanos::ZERO };
+            self.maxima = [Nanos::ZERO, previous];
             self.period_end = now + period;
         }
         self.maxima[0] = self.maxima[0].max(sample);
     }
 
-    pub(super) fn get(&self) -> Nanos {
+    pub(crate) fn get(&self) -> Nanos {
         self.maxima[0].max(self.maxima[1])
     }
 }
