@@ -69,15 +69,16 @@ fn healthy_cluster_has_no_diagnostics() {
 
 #[test]
 fn a_member_that_catches_up_does_not_report_an_overdue_backup() {
-    let with_lag = |lag| {
+    let with_old_backup = |is_catching_up| {
         move |report: &mut Report| {
             report.usage.backup = Some(LastBackup { time: UnixTime(1), overdue_at: Some(UnixTime(2)) });
-            report.lag = Some(lag);
+            report.is_catching_up = is_catching_up;
             report.status.wall_clock_time = UnixTime(3);
         }
     };
-    check_warning("a backup is overdue", with_lag(0));
-    assert_eq!(diagnostics_after_change(with_lag(50_000)), []);
+    check_warning("a backup is overdue", with_old_backup(false));
+    let diagnostics = diagnostics_after_change(with_old_backup(true));
+    assert!(matches!(&diagnostics[..], [(_, text)] if text.contains("still catching up")), "{diagnostics:?}");
 }
 
 #[test]

@@ -113,7 +113,7 @@ impl Leaks {
 }
 
 fn has_snapshot_in_memory(census: &Census) -> bool {
-    census.keys().any(|name| name.starts_with("memory_snapshot"))
+    census.keys().any(|name| name.starts_with("snapshots.in_memory"))
 }
 
 /// Finds a field that has grown in every period by more than 5 % of its final size, has tripled, and exceeds its

@@ -35,6 +35,9 @@ pub struct Permissions {
     requests: BTreeMap<(NodeId, ConnectionId, RequestKey), (ClientRequest, Index)>,
     /// For each member and write, the applied indexes of the latest step that has executed or repeated it.
     executions: BTreeMap<(NodeId, RequestKey), (Index, Index)>,
+    /// Each denial at a member, with the applied indexes of its step. A follower responds to a denied write only when
+    /// the leader has named the write's index, and the permissions may have changed by then.
+    denials: Vec<(NodeId, Caller, (Index, Index))>,
     /// The member's applied index before its current step.
     applied_before: Index,
     /// The latest write in a session whose owner is known.
@@ -192,13 +195,24 @@ impl Permissions {
             {
                 self.executions.insert((id, RequestKey::Write(*session, *sequence)), range);
             }
+            if let Output::Event(NodeEvent::Denied { caller, .. }) = output {
+                self.denials.push((id, caller.clone(), range));
+            }
             let Output::Reply { connection, response } = output else { continue };
             let Some(sent) = self.requests.get(&(id, *connection, response.key())) else { continue };
             let (ClientRequest { caller, body, .. }, arrived_at) = sent;
             let execution = self.executions.get(&(id, response.key())).filter(|(_, to)| to > arrived_at);
             let is_wrong =
                 |range: &(Index, Index)| self.is_justified(event.model(), sent, response, *range) == Some(false);
-            if is_wrong(&range) && execution.is_none_or(is_wrong) {
+            let was_rightly_denied = || {
+                matches!(response, ClientResponse::Rejected { rejection: Rejection::Denied(_), .. })
+                    && self.denials.iter().any(|(member, denied, range)| {
+                        // A caller's encoding may differ between a request and its batch, so addresses are compared.
+                        let is_same_client = denied.borrowed().address() == caller.borrowed().address();
+                        *member == id && is_same_client && range.1 > *arrived_at && !is_wrong(range)
+                    })
+            };
+            if is_wrong(&range) && execution.is_none_or(is_wrong) && !was_rightly_denied() {
                 let text = format!(
                     "{id} sends {caller} a response that contradicts the permissions at index {}: {response} \
                      (request: {})",

@@ -134,7 +134,7 @@ fn the_advice_keeps_the_original_cluster_after_a_takeover_was_abandoned() {
     let text = "
         lifecycle
         seed 270108003359
-        when any receives Progress from=n2 nth=6 partition n0 | rest
+        at 4072ms partition n0 | rest
         when n0 steps-down takeover n0
         when any applies index=4294967303 heal
         at 10s resume n2

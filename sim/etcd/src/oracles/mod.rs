@@ -116,6 +116,7 @@ impl EtcdCheck {
                 }
             }
             Kind::NodeEvent { node_event: NodeEvent::Installed { .. }, .. } => self.has_installed_snapshot = true,
+            Kind::NodeEvent { id, .. } => self.notice_new_leader(event, id),
             Kind::MemberStarting(id) => _ = self.revision_floors.insert(id, executed_revision(event)),
             Kind::Replied {
                 id,

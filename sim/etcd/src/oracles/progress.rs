@@ -106,14 +106,18 @@ impl EtcdCheck {
         }
     }
 
+    /// A member may find and lose a leader between two iterations of its gateway, as in seed 270110981478.
+    pub(super) fn notice_new_leader(&mut self, event: &Event<'_>, id: NodeId) {
+        if let Some(delay_causes) = self.delay_causes.get_mut(&id) {
+            let has_leader = || event.cluster.node(id).is_some_and(|member| member.leader().is_some());
+            delay_causes.leaderless_since.take_if(|_| has_leader());
+        }
+    }
+
     /// Checks that a member without a leader rejects a `KV` call in time. Only calls that began after the leader was
     /// lost are checked, because the member cannot have forwarded those.
     pub(super) fn check_not_held_without_leader(&mut self, event: &Event<'_>, context: &Context) -> Verdict {
         let &Context { client, id, node, path, began_at, .. } = context;
-        // A member may find and lose a leader between two iterations of its gateway, as in seed 270110981478.
-        if event.cluster.node(node).is_some_and(|member| member.leader().is_some()) {
-            self.observe_leader(event, node, true);
-        }
         let call = self.calls.get_mut(&(client, id)).expect("an awaited call has begun");
         let leaderless_since = self.delay_causes.get(&node).and_then(|delay_causes| delay_causes.leaderless_since);
         let may_wait = !matches!(call.query, Query::Kv(_))

@@ -421,8 +421,8 @@ impl Links {
         }
     }
 
-    /// Records a success. The `latency` of the response adjusts the endpoint's timeout: the timeout is halved, but stays
-    /// at least twice the latency, and at least `try_timeout`. A latency above the maximum counts as the maximum,
+    /// Records a success. The `latency` of the response adjusts the endpoint's timeout: the timeout is halved, but
+    /// stays at least twice the latency, and at least `try_timeout`. A latency above the maximum counts as the maximum,
     /// because the client needs one timeout to notice a power loss.
     pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Nanos>) {
         self.record_service(endpoint);

@@ -61,7 +61,18 @@ fn a_slow_endpoint_takes_over_from_a_member_that_serves_nothing() {
 fn a_refused_endpoint_is_tried_again_while_all_others_are_slow() {
     let mut harness = racing_harness(2);
     harness.read(0).advance_time(Nanos::millis(50)).advance_time(Nanos::millis(50)).disconnect(1);
-    harness.check(expect![[r#""#]]);
+    harness.check(expect![[r#"
+        > submit o0 Read
+          connect e0
+        > 50ms pass
+          connect e1
+          (Moved { to: EndpointId(1), redirected: false })
+        > 50ms pass
+          (Moved { to: EndpointId(0), redirected: false })
+        > e1 is down
+          (Moved { to: EndpointId(1), redirected: false })
+          connect e1
+    "#]]);
 }
 
 #[test]

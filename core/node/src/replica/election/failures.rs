@@ -39,8 +39,8 @@
 //! (H12), so every phase 1 quorum still includes a member that remembers its promise.
 //!
 //! A slow disk must not count as stalled. So the time allowed for a write grows with its size, and with the
-//! [pace](crate::replica::peers) of the fastest quorum. Within that time, the leader steps down only if its own disk lags a vote
-//! timeout behind the disks of the other members.
+//! [pace](crate::replica::peers) of the fastest quorum. Within that time, the leader steps down only if its own disk
+//! lags a vote timeout behind the disks of the other members.
 //!
 //! # Silence that is not a failure
 //! Heartbeats may be queued behind bulk data. Such data does not prove that its sender still leads or follows, so it

@@ -3,8 +3,8 @@
 //!
 //! # A busy leader
 //! An `Accept` or a `Chosen` shows as well that the leader is alive, and what is committed. So after it has sent one of
-//! them to all followers, a leader postpones its next heartbeat, up to [a limit](Member::heartbeat_gap_max). It does not
-//! if an acknowledgement is overdue, or if it needs heartbeats for a read, a lease or a learner.
+//! them to all followers, a leader postpones its next heartbeat, up to [a limit](Member::heartbeat_gap_max). It does
+//! not if an acknowledgement is overdue, or if it needs heartbeats for a read, a lease or a learner.
 //!
 //! That is safe, because a postponed heartbeat has the effect of a lost one. Followers still hear from the leader once
 //! per interval. The leader hears from them less often, so it [waits longer](Member::excused_silence) before it

@@ -1,10 +1,10 @@
 //! The election deadline. The replica reports [`ElectionEvent`], and [`ElectionTimer`] decides when to start an
 //! election.
 //!
-//! `election_timeout` is the lower bound of two timeouts, which follow the [pace](crate::replica::peers) of the fastest quorum.
-//! The *response timeout* limits how long a peer may be silent. The *vote timeout* limits each step of a candidacy, and
-//! doubles after a candidacy that was too slow. The deadline is computed on demand, so a new measurement also lengthens
-//! or shortens a wait that is in progress.
+//! `election_timeout` is the lower bound of two timeouts, which follow the [pace](crate::replica::peers) of the fastest
+//! quorum. The *response timeout* limits how long a peer may be silent. The *vote timeout* limits each step of a
+//! candidacy, and doubles after a candidacy that was too slow. The deadline is computed on demand, so a new measurement
+//! also lengthens or shortens a wait that is in progress.
 //!
 //! No timeout is needed for safety. [Leases](crate::replica::reads::lease) have their own fixed times.
 

@@ -85,9 +85,9 @@ impl Member {
     }
 
     /// The other voters that are responsive, the fastest first, each with its *slowness*: the base-2 logarithm of how
-    /// many times slower it is than the fastest one. So differences below a factor of two are ignored, and so is a delay
-    /// that hits all members alike. Ties are ordered by id, starting after this member's, so that different members
-    /// prefer different peers.
+    /// many times slower it is than the fastest one. So differences below a factor of two are ignored, and so is a
+    /// delay that hits all members alike. Ties are ordered by id, starting after this member's, so that different
+    /// members prefer different peers.
     pub(crate) fn ranked_voters(
         &self,
         avoided: &AvoidedPeers,

@@ -13,8 +13,8 @@
 //! delegate only delays a proposal, and leaves no gap in the log.
 //!
 //! In thrifty mode a proposal first goes to only one quorum, namely the reachable members with the lowest latency
-//! ([`Member::ranked_voters`]). From the first retry on, it goes to every member. A member that was left out learns from the
-//! commit index that it lacks an entry, and fetches that entry.
+//! ([`Member::ranked_voters`]). From the first retry on, it goes to every member. A member that was left out learns
+//! from the commit index that it lacks an entry, and fetches that entry.
 
 use super::{
     Replication,
