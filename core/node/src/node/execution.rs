@@ -148,7 +148,7 @@ impl<S: Service> Node<S> {
             }
             replica.forwards.keep_early_results(&replica.member, index, replies);
             let waiters = replica.take_waiters(context, index);
-            assert!(waiters.len() == 0 || waiters.len() == replies.len(), "one answer per command");
+            assert!(waiters.len() == 0 || waiters.len() == replies.len(), "one reply per command");
             for (waiter, result) in waiters.zip(replies.drain(..)) {
                 reply(context, latencies, waiter, result);
             }
